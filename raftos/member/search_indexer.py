@@ -1,4 +1,8 @@
-"""Maintains this member's chat search index on a thread of low priority, once a search has needed it."""
+"""Maintains this member's chat search index in the background, once a search has needed it.
+
+SQLite builds each segment on a thread of low priority. Reading and folding the texts needs the GIL, so it has
+normal priority: on a busy host, the event loop would otherwise wait long for a descheduled thread.
+"""
 
 from __future__ import annotations
 
@@ -9,13 +13,14 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import closing, suppress
+from functools import partial
 
 import structlog
 
 from raftos.common.background import Jobs
 from raftos.errors import NotReady
 from raftos.levels import LOCAL_INDEX_SINCE
-from raftos.member.health.low_priority import run_in_background
+from raftos.member.health.low_priority import start_thread
 from raftos.state.domains.chat.indexing import SEGMENT_BYTES, Indexer
 from raftos.state.machine import Machine
 
@@ -86,23 +91,32 @@ class SearchIndexer:
             cancelled = threading.Event()
             self._cancelled = cancelled
             try:
-                return await run_in_background(self._work, step, cancelled)
+                thread = start_thread(partial(self._work, step, cancelled), is_low_priority=False)
+                return await asyncio.wrap_future(thread)
             finally:
                 cancelled.set()
 
     def _work(self, step: Callable[[Indexer], None], cancelled: threading.Event) -> float:
         """The thread of `_run_step`. A failure becomes the index's obstacle."""
+        writes_s: list[float] = []
 
         def raise_if_cancelled() -> None:
             if cancelled.is_set():
                 raise InterruptedError("the update was cancelled")
+
+        def run_write(write: Callable[[], None]) -> None:
+            def timed() -> float:
+                write()
+                return time.thread_time()
+
+            writes_s.append(start_thread(timed, is_low_priority=True).result())
 
         try:
             if time.monotonic() >= self._verify_at_s:
                 self._index.load()
                 self._verify_at_s = time.monotonic() + VERIFY_S
             with closing(self._machine.reader()) as reader:
-                step(Indexer(self._index, reader, raise_if_cancelled, self._require_space))
+                step(Indexer(self._index, reader, raise_if_cancelled, self._require_space, run_write))
         except InterruptedError:
             pass
         except (OSError, sqlite3.Error, NotReady) as error:
@@ -112,7 +126,7 @@ class SearchIndexer:
             self._index.obstacle = reason
         else:
             self._index.obstacle = ""
-        return time.thread_time()
+        return time.thread_time() + sum(writes_s)
 
     def _require_space(self) -> None:
         """Raise OSError if another segment would use the disk's reserve, and so make writes fail."""

@@ -28,6 +28,8 @@ FOLDER_NAME = "search"
 PARTIAL_NAME = "segment.partial"
 HASH_BYTES = 16
 READ_BYTES = 2**20
+PROGRESS_STEPS = 100_000
+"""SQLite's steps between two reports of progress: a few for each full segment."""
 
 _SCHEMA = f"""
     PRAGMA temp_store = MEMORY;
@@ -87,7 +89,7 @@ class SearchIndex:
         self.segments: tuple[Segment, ...] = ()
         """Newest first, without overlaps. A change replaces the tuple."""
         self.progress = 0
-        """The number of texts that this process has read in order to index them."""
+        """A number that grows while the index is being built."""
         self.obstacle = ""
         """Why the last attempt to build the index failed; empty if it did not."""
         self.request: Callable[[], None] = lambda: None
@@ -120,11 +122,14 @@ class SearchIndex:
         self.folder.mkdir(mode=0o700, exist_ok=True)
         partial = self.folder / PARTIAL_NAME
         try:
-            staging.write(coverage, partial)
+            staging.write(coverage, partial, self._note_progress)
             path = partial.rename(self.folder / _name_of(partial))
         finally:
             partial.unlink(missing_ok=True)
         self._install(Segment(path, coverage, path.stat().st_mtime_ns, coverage.revision))
+
+    def _note_progress(self) -> None:
+        self.progress += 1
 
     def _install(self, segment: Segment) -> None:
         new = segment.coverage
@@ -165,7 +170,7 @@ class Staging:
     """Collects the rows of a new segment in memory."""
 
     def __init__(self) -> None:
-        self._db = sqlite3.connect(":memory:", isolation_level=None)
+        self._db = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
         self._db.executescript(_SCHEMA)
 
     def add(self, rows: list[Row]) -> None:
@@ -174,8 +179,9 @@ class Staging:
         cleaned = [(text_id, part, text.replace("\0", " ")) for text_id, part, text in rows]
         self._db.execute(_STAGE, (json.dumps(cleaned, ensure_ascii=False),))
 
-    def write(self, coverage: Coverage, path: Path) -> None:
-        """Index the rows into a new file. SQLite does this without the GIL."""
+    def write(self, coverage: Coverage, path: Path, on_progress: Callable[[], None]) -> None:
+        """Index the rows into a new file. Only `on_progress` needs the GIL."""
+        self._db.set_progress_handler(on_progress, PROGRESS_STEPS)
         self._db.execute("INSERT INTO coverage (json) VALUES (?)", (msgspec.json.encode(coverage).decode(),))
         self._db.executescript(_BUILD)
         self._db.execute("VACUUM INTO ?", (str(path.resolve()),))

@@ -29,19 +29,25 @@ def run_in_background(
 
     A large table takes minutes, and Python would wait for an executor's threads when it exits.
     """
+    return asyncio.wrap_future(start_thread(lambda: function(*arguments), is_low_priority=True))
+
+
+def start_thread(function: Callable[[], Result], *, is_low_priority: bool) -> Future[Result]:
+    """Run a function on a new daemon thread. It may be called on any thread."""
     future: Future[Result] = Future()
 
     def run() -> None:
-        with suppress(OSError):
-            os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICENESS)
+        if is_low_priority:
+            with suppress(OSError):
+                os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICENESS)
         try:
-            future.set_result(function(*arguments))
+            future.set_result(function())
         except BaseException as error:  # noqa: BLE001 - raised where the result is awaited
             future.set_exception(error)
 
     future.set_running_or_notify_cancel()
     threading.Thread(target=run, name="scan", daemon=True).start()
-    return asyncio.wrap_future(future)
+    return future
 
 
 class Pacer:

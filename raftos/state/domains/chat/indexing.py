@@ -28,7 +28,8 @@ MERGE_RATIO = 2
 class Indexer:
     """Updates an index from a reader's state. Its methods raise NotReady, OSError and sqlite3.Error.
 
-    `raise_if_cancelled` is called between steps, and `require_space` before the index grows.
+    `raise_if_cancelled` is called between steps, and `require_space` before the index grows. `run_write` runs
+    the writing of a segment, which needs no GIL, and waits for it.
     """
 
     def __init__(
@@ -37,11 +38,13 @@ class Indexer:
         reader: Reader,
         raise_if_cancelled: Callable[[], None] = lambda: None,
         require_space: Callable[[], None] = lambda: None,
+        run_write: Callable[[Callable[[], None]], None] = lambda write: write(),
     ) -> None:
         self._index = index
         self._reader = reader
         self._raise_if_cancelled = raise_if_cancelled
         self._require_space = require_space
+        self._run_write = run_write
 
     def update(self) -> None:
         """Replace the segments that hold removed words, and index new messages."""
@@ -119,7 +122,7 @@ class Indexer:
             with closing(Staging()) as staging:
                 _, coverage = self._reader.at_once(partial(self._stage, staging, after, through))
                 require_room(self._index.folder.parent, coverage.size_bytes)
-                self._index.add(coverage, staging)
+                self._run_write(partial(self._index.add, coverage, staging))
             through = coverage.after
 
     def _stage(self, staging: Staging, after: int, through: int, db: sqlite3.Connection) -> Coverage:
