@@ -14,7 +14,7 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 from io import BytesIO
 from pathlib import Path
@@ -210,10 +210,13 @@ class Api(threading.local):
             else HTTPConnection(address, timeout=CONNECT_S, blocksize=BLOCK_BYTES)
         )
         if scheme != "https":  # A frozen member accepts connections. With TLS, the handshake detects it.
-            with closing(connection):
+            with ExitStack() as on_failure:
+                on_failure.callback(connection.close)
                 connection.request("GET", "/livez")
                 self._read_probe(connection)
-        connection.connect()
+                on_failure.pop_all()
+        if connection.sock is None:
+            connection.connect()
         connection.sock.settimeout(SILENCE_S)
         return connection
 

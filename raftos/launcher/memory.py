@@ -9,14 +9,15 @@ from pathlib import Path
 
 CHARGE_BYTES = 2**20
 """As in `agent/supervisor/cgroup_v1.py`, which decides the attempt's outcome by the same rule."""
+_MEMORY_GROUP = re.compile(":memory:(.*)")
 
 
 def has_exceeded_limit() -> bool:
     """Whether the kernel has killed a process for the limit of this attempt, which names its cgroup."""
     run = f"{os.environ.get('RAFTOS_TASK_ID')}-{os.environ.get('RAFTOS_TASK_ATTEMPT')}"
     with suppress(OSError, ValueError):
-        own = re.search(f":memory:(.*/{re.escape(run)})\n", Path("/proc/self/cgroup").read_text("utf-8"))
-        if not own:
+        own = _MEMORY_GROUP.search(Path("/proc/self/cgroup").read_text("utf-8"))
+        if not own or not own[1].endswith(f"/{run}"):
             return False
         group = Path(f"/sys/fs/cgroup/memory{own[1]}")
         if re.search("oom_kill [1-9]", (group / "memory.oom_control").read_text()):

@@ -13,6 +13,7 @@ import pytest
 from raftos.agent.job_runtime import JobRuntime
 from raftos.agent.supervisor import cgroup_v1
 from raftos.agent.supervisor.run import Order, boot_s
+from raftos.agent.supervisor_client import connect
 from raftos.launcher import layout
 from tests.cluster.harness.agents import needs_root
 from tests.unit.agent.supervisor_harness import is_alive, supervised
@@ -168,6 +169,19 @@ async def test_jobs_run_while_the_server_is_dead_or_stopped(tmp_path, install, n
         assert (await harness.end(node.start(harness))).exit_code == 7
         if number == signal.SIGSTOP:
             server.resume()
+        await node.forked(harness)
+        assert is_alive(await harness.pid(running))
+
+
+async def test_forked_launcher_outlives_a_restart_of_the_daemon(tmp_path, install):
+    node = install()
+    async with supervised(tmp_path) as harness:
+        running = await node.forked(harness, "sleep")
+        (old,) = await servers(harness)
+        with connect(tmp_path) as daemon:
+            daemon.sendall(b'{"do":"lead","argv":["false"],"say":""}\n')
+            await node.forked(harness)
+        await harness.wait("the server has exited", lambda: not is_alive(old.pid))
         await node.forked(harness)
         assert is_alive(await harness.pid(running))
 
