@@ -42,7 +42,7 @@ _SHARED = ("env", "ports", "priority", "project", "exclude")
 
 
 class DaskOptions(TypedDict, total=False):
-    """The options of a Dask cluster; docs/howto/dask.md gives their meanings and defaults."""
+    """The options of a Dask cluster; docs/reference/dask.md gives their meanings and defaults."""
 
     threads: int
     packages: Sequence[str]
