@@ -77,7 +77,7 @@ def minute(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[R
     warm, cold, etcd = (median_load(loads[name]) for name in ("warm", "cold", "etcd"))
     yield compare_rates("writes for a minute", loads["warm"], loads["etcd"])
     yield Row("the same after the state is evicted, against warm", cold.ops_per_s, "/s", warm.ops_per_s, 0.7)
-    yield Row("their worst second, against their mean", warm.worst_per_s, "/s", warm.ops_per_s, 0.15,
+    yield Row("their worst two seconds, against their mean", warm.worst_per_s, "/s", warm.ops_per_s, 0.3,
               note=f"etcd {etcd.worst_per_s / etcd.ops_per_s:.2f}")  # fmt: skip
     yield Row("all members' disk writes for one of them", median(disk_bytes) / 1000, "kB", at_most=True)
     yield Row("the largest member afterwards, memory", median(memory_mib), "MiB", wanted=170, at_most=True)

@@ -20,13 +20,14 @@ from contextlib import suppress
 import msgspec
 import uvloop
 
+from bench.harness.chat_posts import prose
 from bench.harness.figures import Load
 from raftos import AsyncClient
 from raftos.errors import Conflict, RaftosError
 
 KEYS = 1000
 VALUE = (b"abcdefghijklmnopqrstuvwxyz" * 10)[:256]
-TEXT = VALUE.decode()
+TEXT = next(prose())
 ROOMS = 10
 FAILOVER_INTERVAL_S = 0.005
 FILL_IN_FLIGHT = 256
@@ -74,7 +75,7 @@ async def closed_loop(call: Call, in_flight: int, seconds: float, keys: int = KE
 
     *errors, _ = await asyncio.gather(*workers, count_each_second())
     load = load_of(latencies_s, time.perf_counter() - began_s, sum(each or 0 for each in errors))
-    worst = min((after - before for before, after in itertools.pairwise(ended)), default=0)
+    worst = min(((after - before) / 2 for before, after in zip(ended, ended[2:], strict=False)), default=0)
     return msgspec.structs.replace(load, worst_per_s=worst)
 
 

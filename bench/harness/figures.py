@@ -25,7 +25,7 @@ class Load(msgspec.Struct, frozen=True):
     p99_ms: float
     errors: int = 0
     worst_per_s: float = 0.0
-    """The operations that ended in the slowest whole second."""
+    """The rate in the slowest two consecutive seconds."""
 
     def __str__(self) -> str:
         return f"{self.ops_per_s:,.0f}/s, p50 {self.p50_ms:.2f} ms, p99 {self.p99_ms:.2f} ms"

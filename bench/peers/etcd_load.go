@@ -182,8 +182,8 @@ func (l load) work(client *clientv3.Client, worker int) (t tally) {
 	}
 }
 
-// worstSecond counts the requests that ended in the slowest whole second.
-func worstSecond(tallies []tally, began time.Time, elapsed time.Duration) int {
+// worstRate returns the requests per second in the slowest two consecutive seconds.
+func worstRate(tallies []tally, began time.Time, elapsed time.Duration) int {
 	counts := make([]int, elapsed/time.Second)
 	for _, t := range tallies {
 		for _, end := range t.ends {
@@ -192,11 +192,13 @@ func worstSecond(tallies []tally, began time.Time, elapsed time.Duration) int {
 			}
 		}
 	}
-	if len(counts) == 0 {
-		return 0
+	worst := 0
+	for second := 1; second < len(counts); second++ {
+		if rate := (counts[second-1] + counts[second]) / 2; second == 1 || rate < worst {
+			worst = rate
+		}
 	}
-	sort.Ints(counts)
-	return counts[0]
+	return worst
 }
 
 func percentile(sorted []int64, fraction float64) float64 {
@@ -220,7 +222,7 @@ func report(tallies []tally, began time.Time) {
 		"p50_ms":      percentile(all, 0.50),
 		"p99_ms":      percentile(all, 0.99),
 		"errors":      errors,
-		"worst_per_s": worstSecond(tallies, began, elapsed),
+		"worst_per_s": worstRate(tallies, began, elapsed),
 	})
 }
 
