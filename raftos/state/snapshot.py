@@ -6,8 +6,7 @@ well-formed and still lack rows. The copy is not synced.
 
 Until the copy is done the WAL cannot restart, so it grows by everything applied meanwhile.
 
-An exception from `pace` cancels the copy. A lower priority does not speed up apply, and on busy cores
-it raises the worst latency, because the thread may be descheduled while it holds the GIL.
+An exception from `pace` cancels the copy.
 """
 
 from __future__ import annotations

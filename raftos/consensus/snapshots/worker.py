@@ -1,13 +1,15 @@
 """Runs snapshot jobs in order on a thread, and returns their results to the event loop.
 
 Copying, compressing and verifying a large state takes seconds of CPU time, during which SQLite and lz4
-release the GIL. The thread runs at normal priority. At a lower one it could be preempted while holding the
-GIL, and stall the event loop (see docs/decisions/disks.md).
+release the GIL. The thread has the batch scheduling policy: it does not preempt the event loop when it wakes,
+but keeps its share of the CPU. At a lower priority, it could starve while holding the GIL (see
+docs/decisions/disks.md).
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
@@ -17,13 +19,19 @@ from raftos.errors import NotReady, RaftosError
 from raftos.state.machine import CannotApply
 
 
+def _use_batch_policy() -> None:
+    """On Linux, this affects only the calling thread."""
+    with suppress(OSError):  # A sandbox may forbid it.
+        os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+
+
 class Worker:
     """Runs jobs in order on one thread. Unexpected exceptions, but not disk errors, go to `failed`."""
 
     def __init__(self, failed: Callable[[Exception], None]) -> None:
         self._loop = asyncio.get_running_loop()
         self._failed = failed
-        self._thread = ThreadPoolExecutor(1, "raftos-snapshots")
+        self._thread = ThreadPoolExecutor(1, "raftos-snapshots", _use_batch_policy)
         self._stopped = False
 
     def work(self, job: Callable[[], Any], done: Callable[[Any], None]) -> None:
