@@ -14,6 +14,7 @@ from raftos.backup.results import Backup, DamagedBackup
 from raftos.backup.target import BACKUPS
 from raftos.chunks.content import Content
 from raftos.errors import InvalidInput
+from raftos.state.domains.files import Opened
 
 
 class OpenBackup(NamedTuple):
@@ -23,7 +24,10 @@ class OpenBackup(NamedTuple):
 
     def read(self, path: str) -> Iterator[tuple[bytes, Content]]:
         """Yield a file's chunks with their hashes. Raises DamagedBackup, at the latest after the last."""
-        opened, names = self.catalog.open(path)
+        yield from self.read_opened(*self.catalog.open(path))
+
+    def read_opened(self, opened: Opened, names: Iterator[bytes]) -> Iterator[tuple[bytes, Content]]:
+        """Like `read`, for what `Catalog.open` has returned."""
         digest = hashlib.sha256()
         size_bytes = 0
         for name in names:

@@ -5,18 +5,16 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Mapping, Sequence
-from pathlib import Path
 
 import msgspec
 
 from raftos.client.arguments import Duration, normalized, seconds
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
+from raftos.client.options.directory import absolute_cwd
 from raftos.client.removal import require_no_volumes
 from raftos.client.unconfirmed import Unconfirmed, UnconfirmedKind, find
 from raftos.client.volumes import AsyncVolumes
-from raftos.common.portable import IS_WINDOWS
-from raftos.errors import InvalidInput
 from raftos.rpc.machines import (
     EXECUTE,
     MAX_WAIT_MS,
@@ -194,15 +192,6 @@ async def collect(pages: AsyncIterable[Execution]) -> Ran:
             printed[piece.stream].append(piece.data)
     code = last.exit_code if last else None
     return Ran(code, b"".join(printed["stdout"]), b"".join(printed["stderr"]), last.reason if last else "")
-
-
-def absolute_cwd(cwd: str | None) -> str | None:
-    """Make `cwd` absolute on the client; a node would resolve it against its own state directory."""
-    if cwd and IS_WINDOWS:
-        if not cwd.startswith("/"):
-            raise InvalidInput(f"the working directory {cwd!r} must be an absolute path on the Linux node")
-        return cwd
-    return cwd and str(Path(cwd).absolute())
 
 
 class BlockingMachines(Blocking):

@@ -169,11 +169,11 @@ def _stage(
     if as_link:
         _write_link(source, stored, local)
         return
-    opened, _ = source.catalog.open(stored)
+    opened, names = source.catalog.open(stored)
     attributes = Attributes.from_headers(opened.headers)
     mode = PRIVATE_MODE if attributes.mode is None else attributes.mode
     with staging.open(local, Attributes(mode, attributes.mtime_ns)) as file:
-        for _name, content in source.read(stored):
+        for _name, content in source.read_opened(opened, names):
             tick()
             file.write(content)
 

@@ -40,7 +40,8 @@ class Staging:
             self.committed.add(target)
             return
         given = target
-        target = Path(os.path.realpath(target))  # Replace a symlink's target, not the link.
+        # Replace a symlink's target, not the link.
+        target = Path(os.path.realpath(target)) if target.is_symlink() else target.absolute()
         part = new_part(target)
         # If a mode is to be restored, only the owner can read the temporary file until that mode is set.
         is_private = attributes is not None and attributes.mode is not None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 import time
 from collections.abc import Callable, Iterable
@@ -131,6 +132,15 @@ def test_failed_snapshot_does_not_block_writes(tmp_path: Path) -> None:
             await until(lambda: member.parts.journal.first_index > 1)
 
     run(scenario())
+
+
+async def test_worker_thread_does_not_preempt_the_loop_but_keeps_its_priority() -> None:
+    results: list[object] = []
+    worker = Worker(results.append)
+    worker.work(lambda: (os.sched_getscheduler(0), os.nice(0)), results.append)
+    await until(lambda: results)
+    await worker.stop()
+    assert results == [(os.SCHED_BATCH, os.nice(0))]
 
 
 def test_worker_returns_disk_errors_and_reports_bugs_separately() -> None:

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import released_text, reworded
 from raftos.state.domain import Context
-from raftos.state.domains.files.apply import Content, check_target, encode_headers
+from raftos.state.domains.files.apply import Content, encode_headers
 from raftos.state.domains.files.batch_writer import BatchWriter
 from raftos.state.domains.files.bundle_types import (
     FENCES,
@@ -25,7 +25,6 @@ from raftos.state.domains.files.bundle_types import (
     Made,
     WrittenMany,
 )
-from raftos.state.domains.files.charges import check_retained
 from raftos.state.domains.files.contents import (
     BUNDLE,
     SEGMENT_BITS,
@@ -164,12 +163,10 @@ class _BundleWriter:
 
     def make(self, file: Bundled) -> Made:
         """Write one file of the bundle; return its new version, or its rejection."""
-        db = self._db
         name = self._hashes[file.chunk]
         size_bytes = file.size_bytes
         spot = self._writer.find(file.path)
-        rejected = check_target(db, spot, file.expect_version, size_bytes)
-        if rejected := rejected or check_retained(db, spot.path, size_bytes, self._context):
+        if rejected := self._writer.check(spot, file.expect_version, size_bytes):
             return Made(0, rejected.code, released_text(rejected.message))
         number = self._numbers.mint()
         content = Content(number, size_bytes, file.sha256, encode_headers(file.headers))

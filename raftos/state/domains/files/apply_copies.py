@@ -6,9 +6,8 @@ import sqlite3
 
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
-from raftos.state.domains.files.apply import check_target, source_content
+from raftos.state.domains.files.apply import source_content
 from raftos.state.domains.files.batch_writer import BatchWriter
-from raftos.state.domains.files.charges import check_retained
 from raftos.state.domains.files.contents import add_content_reference
 from raftos.state.domains.files.copy_types import CopiedMany, CopyMany
 from raftos.state.domains.files.replication import replicate_content
@@ -28,10 +27,7 @@ def apply_copy_many(db: sqlite3.Connection, command: CopyMany, context: Context)
             rejected = content
             break
         target = writer.find(item.to)
-        size_bytes = content.size_bytes
-        rejected = check_target(db, target, None, size_bytes) or check_retained(
-            db, item.to, size_bytes, context
-        )
+        rejected = writer.check(target, None, content.size_bytes)
         if rejected:
             break
         add_content_reference(db, content.number)

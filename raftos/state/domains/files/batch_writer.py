@@ -8,20 +8,24 @@ from __future__ import annotations
 
 import sqlite3
 
+from raftos.state.command import Rejected
 from raftos.state.domain import Context
-from raftos.state.domains.files.apply import Content, add_to
+from raftos.state.domains.files.apply import Content, add_to, check_target
 from raftos.state.domains.files.bundle_types import folders_above
+from raftos.state.domains.files.charges import check_retained, has_quotas
+from raftos.state.domains.files.conditions import Expected
 from raftos.state.domains.files.tree import Folder, Ids, Spot, add_totals, find, find_in, make_folders
 
 
 class BatchWriter:
-    """Call `find` and, if the write is valid, `write` for each file. Then call `write_totals`."""
+    """Call `find`, `check` and, if that passes, `write` for each file. Then call `write_totals`."""
 
     def __init__(self, db: sqlite3.Connection, author: str, context: Context) -> None:
         self._db = db
         self._author = author
         self._context = context
         self._ids = Ids(context)
+        self._has_retention_quotas = has_quotas(db, context)
         self._folder: str | None = None
         """The parent of the last file, if it exists."""
         self._chain: list[Folder] = []
@@ -40,6 +44,13 @@ class BatchWriter:
         self._chain = spot.chain
         self._folder = None if spot.missing or spot.obstacle else folder
         return spot
+
+    def check(self, spot: Spot, expect_version: Expected, size_bytes: int) -> Rejected | None:
+        """Return why a file of this size cannot be written at the spot that was found last."""
+        rejected = check_target(self._db, spot, expect_version, size_bytes)
+        if rejected or not self._has_retention_quotas:
+            return rejected
+        return check_retained(self._db, spot.path, size_bytes, self._context)
 
     def write(self, spot: Spot, content: Content) -> int:
         """Write `content` at the spot that was found last, and return the file's new version."""

@@ -43,6 +43,13 @@ def _quotas(db: sqlite3.Connection, path: str, context: Context) -> list[tuple[s
     return db.execute(f"{QUOTAS} ({','.join('?' * len(paths))}) ORDER BY path", paths).fetchall()
 
 
+def has_quotas(db: sqlite3.Connection, context: Context) -> bool:
+    """Return whether any folder has a retention quota."""
+    if context.level < OWN_PURGE_SINCE:
+        return False
+    return db.execute("SELECT 1 FROM file_quotas WHERE quota >= 0 LIMIT 1").fetchone() is not None
+
+
 def check_retained(db: sqlite3.Connection, path: str, size_bytes: int, context: Context) -> Rejected | None:
     """Reject a non-empty write under a folder whose quota on retained bytes is exceeded."""
     for folder, quota, charged in _quotas(db, path, context) if size_bytes else ():
