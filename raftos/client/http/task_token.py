@@ -10,6 +10,7 @@ from pathlib import Path
 from raftos.security import keys
 
 REREAD_S = 1.0
+NO_TASK_TOKEN = 'this task has no token; submit it with `--access user`, or access="user" in Python and TOML'  # noqa: S105
 
 
 class TaskToken:
@@ -36,3 +37,8 @@ def own_task_token(token: str) -> TaskToken | None:
 
     file = renewed_token_file(ACCESS_VARIABLE)
     return TaskToken(credential, Path(file)) if file and token == os.environ.get(ACCESS_VARIABLE) else None
+
+
+def is_task_without_token() -> bool:
+    """Whether this process runs in a task that was submitted without `--access`."""
+    return bool(os.environ.get("RAFTOS_TASK_ID")) and not os.environ.get("RAFTOS_TOKEN")

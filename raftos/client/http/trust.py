@@ -22,7 +22,7 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 
 from raftos.client.http.shared_names import open_connection
-from raftos.client.http.task_token import TaskToken
+from raftos.client.http.task_token import NO_TASK_TOKEN, TaskToken, is_task_without_token
 from raftos.common.lookup import resolve
 from raftos.errors import UNDECODABLE, Denied, InvalidInput
 from raftos.security import keys, links, tls
@@ -217,9 +217,8 @@ async def _fetch_pinned(host: str, port: int, pins: frozenset[str]) -> _Authorit
     Raises Denied, InvalidInput, OSError.
     """
     if keys.PLAIN in pins:
-        raise InvalidInput(
-            f"cannot verify the identity of https://{host}:{port}; provide a token or context for the cluster"
-        )
+        advice = NO_TASK_TOKEN if is_task_without_token() else "provide a token or context for the cluster"
+        raise InvalidInput(f"cannot verify the identity of https://{host}:{port}; {advice}")
     try:
         return await _fetch_matching(host, port, pins)
     except Denied:
