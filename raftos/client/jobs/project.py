@@ -86,7 +86,9 @@ class Project:
         """The files from which a node builds the environment, once the project is locked."""
         self.contents: dict[str, bytes | Path] = {}
         self.table = layout.Project(files={}, links={}, packages=[])
-        for name, found in project_files(root, Excludes(exclude)).items():
+        files = project_files(root, Excludes(exclude))
+        self.ignored = files.ignored
+        for name, found in files.sent.items():
             if stat.S_ISLNK(found.st_mode):
                 self.table["links"][name] = (root / name).readlink().as_posix()
                 continue

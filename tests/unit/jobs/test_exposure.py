@@ -87,10 +87,10 @@ def test_project_outside_git_has_the_files_that_git_would_track(line_end):
     ]
     Path(".gitignore").write_bytes(line_end.join(rules).encode())
     Path("src/.gitignore").write_text("!a.log\n")
-    found = sorted(project_files(Path.cwd(), Excludes(())))
+    found = sorted(project_files(Path.cwd(), Excludes(())).sent)
     assert "s.key" not in found
     subprocess.run(["git", "init", "-q"], check=True)
-    assert found == sorted(project_files(Path.cwd(), Excludes(())))
+    assert found == sorted(project_files(Path.cwd(), Excludes(())).sent)
 
 
 @pytest.mark.parametrize(
@@ -116,3 +116,18 @@ def test_slurm_array_must_become_an_array(line):
         task_arguments(Package("job.sh"), FOLDER, {})
     assert task_arguments(Package("job.sh"), FOLDER, {"count": 10})["count"] == 10
     assert task_arguments(Package("job.sh", items=["a"]), FOLDER, {})["items"] == ["a"]
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="needs git")
+def test_project_outside_git_names_the_ignored_files_that_the_job_lacks(caplog):
+    write({"job.sh": "", "data/a.csv": "", "data/b.csv": "", "a.log": "", ".gitignore": "data\n*.log\n"})
+    Package("job.sh", project=".")
+    assert "3 files that .gitignore names, such as a.log" in caplog.text
+    caplog.clear()
+    Package("job.sh", project=".", inputs=["data"])
+    assert "a.log, which .gitignore names" in caplog.text
+    caplog.clear()
+    Package("job.sh", project=".", inputs=["data"], exclude=["*.log"])
+    subprocess.run(["git", "init", "-q"], check=True)
+    Package("job.sh", project=".")
+    assert not caplog.text
