@@ -13,16 +13,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from obstore.exceptions import BaseError
+from obstore.exceptions import BaseError, PermissionDeniedError
 from obstore.store import S3Store
 
 from raftos.backup import leases
 from raftos.backup.leases import LOCK
 from raftos.backup.results import TargetError
+from raftos.backup.target import CONFIG
 from raftos.common.system import TRUST_STORE_REMEDY
 from raftos.errors import InvalidInput, NotFound
 
@@ -56,6 +58,7 @@ class S3Target:
         self._renewed_s: float | None = None
         self._probe = os.urandom(16).hex()
         """The last object that was read or written; at first, a name that no object has."""
+        self._has_config = False
         bucket, _, prefix = url.removeprefix("s3://").partition("/")
         if not re.fullmatch(r"[A-Za-z0-9._-]+", bucket):
             raise InvalidInput(f"{url!r} names no bucket; write s3://BUCKET/PREFIX")
@@ -90,34 +93,57 @@ class S3Target:
         with self._errors("list"):
             found = self._store.list_with_delimiter()
         names = {*found["common_prefixes"], *(each["path"] for each in found["objects"])} - {""}
-        if not names and self._has_probe():
-            raise TargetError(f"cannot list {self}: the response is not an S3 listing; check the endpoint")
+        if not names and (self._exists(self._probe) or self._exists(CONFIG)):
+            raise self._false_listing()
+        if CONFIG not in names and self._exists(CONFIG):  # The listing was truncated.
+            names.add(CONFIG)
+        self._has_config |= CONFIG in names
         return names
 
-    def _has_probe(self) -> bool:
-        """Return whether a read finds an object. obstore takes any HTML page for an empty listing."""
-        try:
-            self._store.head(self._probe)
-        except (BaseError, OSError):
-            return False
-        return True
+    def _exists(self, name: str) -> bool:
+        # Credentials that may list only a prefix get a 403 for a missing object.
+        with self._errors("read", name), suppress(FileNotFoundError, PermissionDeniedError):
+            self._store.head(name)
+            return True
+        return False
+
+    def _false_listing(self) -> TargetError:
+        return TargetError(
+            f"cannot list {self}: the response is incomplete, or not an S3 listing; check the endpoint"
+        )
 
     def _list(self, folder: str) -> list[ObjectMeta]:
         """List all objects in a folder. Raises TargetError.
 
-        obstore takes a truncated page without a token for the last one, so continue after the last name.
+        obstore takes an HTML page for an empty listing, so an empty response proves nothing. The listing
+        therefore continues beyond the folder, and is complete once it has another name, at the latest CONFIG.
         """
-        with self._errors("list", folder):
-            found = page = list(self._store.list(folder).collect())
-            while page:
-                last = max(each["path"] for each in page)
-                page = [
-                    each for each in self._store.list(folder, offset=last).collect() if each["path"] > last
-                ]
-                found += page
-        if not found:
+        prefix = f"{folder}/"
+        found = []
+        last = ""
+        # For a folder that sorts after CONFIG, start just before that.
+        for each in self._objects_after(min(folder, CONFIG[:-1])):
+            last = each["path"]
+            if last.startswith(prefix):
+                found.append(each)
+            elif last > prefix:
+                return found
+        if self._has_config and last < CONFIG:
+            raise self._false_listing()
+        if not last:
             self.entries()  # Raises if the endpoint's listings are not real.
         return found
+
+    def _objects_after(self, name: str) -> Iterator[ObjectMeta]:
+        """Yield the later objects in order. obstore takes a truncated page without a token for the last."""
+        offset = None
+        with self._errors("list"):
+            while offset != name:
+                offset = name
+                for each in chain.from_iterable(self._store.list(offset=offset)):
+                    if each["path"] > offset:
+                        name = max(name, each["path"])
+                        yield each
 
     def sizes(self, folder: str) -> dict[str, int]:
         return {each["path"].removeprefix(f"{folder}/"): each["size"] for each in self._list(folder)}
@@ -130,6 +156,7 @@ class S3Target:
 
     def read(self, name: str, start: int = 0, length: int | None = None) -> bytes:
         self._probe = name
+        self._has_config |= name == CONFIG  # A repository reads it only after it has its size.
         with self._errors("read", name), suppress(FileNotFoundError):
             if length is None:
                 return bytes(self._store.get(name).bytes())[start:]
@@ -180,10 +207,7 @@ class S3Target:
             self._store.delete(name)
 
     def markers(self, kind: str) -> dict[str, object]:
-        found = self._list(kind)
-        return {
-            each["path"].removeprefix(f"{kind}/"): each["e_tag"] for each in found if each["path"] != kind
-        }
+        return {each["path"].removeprefix(f"{kind}/"): each["e_tag"] for each in self._list(kind)}
 
     @contextmanager
     def lock(self) -> Iterator[None]:

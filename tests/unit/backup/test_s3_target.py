@@ -12,6 +12,7 @@ import pytest
 
 from raftos.backup.results import TargetError
 from raftos.backup.s3_target import PUT_ATTEMPTS, S3Target, require_credentials
+from raftos.backup.target import CONFIG
 from raftos.errors import InvalidInput
 
 
@@ -41,9 +42,11 @@ class StrictBucket(BaseHTTPRequestHandler):
 
     def do_GET(self):
         """List two objects, and never send a continuation token."""
-        if self.server.html:
-            return self.answer(200, b"<html><body>Welcome</body></html>")
+        if self.path in self.server.objects:
+            return self.answer(200, self.server.objects[self.path])
         query = dict(parse_qsl(urlsplit(self.path).query))
+        if self.server.html or self.server.is_intercepted(query):
+            return self.answer(200, b"<html><body>Welcome</body></html>")
         keys = sorted(path.removeprefix("/bucket/") for path in self.server.objects)
         keys = [
             key
@@ -81,6 +84,7 @@ def server(monkeypatch):
         server.objects, server.checksums, server.rejection = {}, [], None
         server.timeouts = 0
         server.html = None
+        server.is_intercepted = lambda _query: False
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         monkeypatch.setenv("AWS_ACCESS_KEY_ID", "key")
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
@@ -190,3 +194,38 @@ def test_upload_that_times_out_is_retried_with_its_checksum(server):
     target.write("a", b"1")
     assert server.objects == {"/bucket/a": b"1"}
     assert all(server.checksums)
+
+
+def opened_target(server):
+    """Return a target with three objects in each folder, whose configuration has been read."""
+    folders = ("backups", "damage", "lock", "packs", "readers")
+    names = [CONFIG, *(f"{folder}/{number}" for folder in folders for number in range(3))]
+    server.objects = {f"/bucket/main/{name}": b"1" for name in names}
+    target = S3Target("s3://bucket/main")
+    target.read(CONFIG)
+    return target
+
+
+@pytest.mark.parametrize("folder", ["backups", "damage", "lock", "packs", "readers"])
+def test_html_for_one_folder_is_not_an_empty_listing(server, folder):
+    target = opened_target(server)
+    assert set(target.sizes(folder)) == set("012")
+    server.is_intercepted = lambda query: "delimiter" not in query
+    with pytest.raises(TargetError, match="not an S3 listing"):
+        target.sizes(folder)
+
+
+def test_html_for_a_later_page_does_not_end_a_listing(server):
+    target = opened_target(server)
+    server.is_intercepted = lambda query: query.get("start-after") == "main/backups/1"
+    with pytest.raises(TargetError, match="not an S3 listing"):
+        target.sizes("backups")
+
+
+def test_root_listing_cannot_hide_the_configuration(server):
+    """A backup would otherwise take the target for a new one, and replace its key."""
+    opened_target(server)
+    assert CONFIG in S3Target("s3://bucket/main").entries()
+    server.html = "for listings"
+    with pytest.raises(TargetError, match="not an S3 listing"):
+        S3Target("s3://bucket/main").entries()
