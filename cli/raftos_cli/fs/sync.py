@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -125,9 +126,15 @@ def sync(
                 for problem in _problems(done):
                     run.report(problem)
         return
-    with run.client() as client, progress_bar() as progress:
-        done = client.files.sync(local, remote(folder), progress=progress, dry_run=dry_run, **options)
-    run.output.data(done, partial(summary, done))
+    with run.client() as client:
+        with progress_bar() as progress:
+            done = client.files.sync(local, remote(folder), progress=progress, dry_run=dry_run, **options)
+        # Closing the client can take a while, and no later sync reports these conflicts.
+        _report(run, done, partial(summary, done))
+
+
+def _report(run: Invocation, done: Synced, summary: Callable[[], str]) -> None:
+    run.output.data(done, summary)
     if not done.recorded:
         run.output.warn("RAFTOS_HOME is not writable, so the sync cannot notice changes in the destination")
     for path in done.vanished:

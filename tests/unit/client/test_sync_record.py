@@ -263,3 +263,74 @@ def test_record_that_has_become_read_only_is_not_ignored(synced, monkeypatch):
         assert await fs.cat("/d/a") == b"theirs"
 
     synced(scenario)
+
+
+class Killed(BaseException):
+    """No handler of the sync catches it."""
+
+
+async def sync_until_killed(fs, monkeypatch, owner, step):
+    """Cause a conflict on `a`, and end its sync at the start of a step."""
+
+    def die(*_arguments, **_options):
+        raise Killed
+
+    await fs.put("/d/a", b"theirs")
+    write({"local/a": "mine"})
+    with monkeypatch.context() as patch:
+        patch.setattr(owner, step, die)
+        with pytest.raises(Killed):
+            await fs.sync("local", "/d", both=True)
+
+
+@pytest.mark.parametrize(
+    ("owner", "step"),
+    [(Path, "rename"), (engine.Sync, "_apply"), (engine.Sync, "_set_attributes"), (engine, "log_problems")],
+)
+def test_conflict_of_a_killed_sync_is_reported_once(synced, monkeypatch, owner, step):
+    async def scenario(_api, fs):
+        await sync_until_killed(fs, monkeypatch, owner, step)
+        assert len((await fs.sync("local", "/d", both=True, dry_run=True)).conflicts) == 1
+        [conflict] = (await fs.sync("local", "/d", both=True)).conflicts
+        assert conflict.path == "a"
+        assert read("local") == FILES | {"a": "theirs", conflict.copy: "mine"}
+        assert not (await fs.sync("local", "/d", both=True)).conflicts
+
+    synced(scenario)
+
+
+@pytest.mark.parametrize("is_edited_here", [False, True])
+def test_new_mode_and_an_edit_on_the_other_side_both_stay(synced, is_edited_here):
+    async def scenario(_api, fs):
+        await fs.sync("other", "/d", both=True)
+        edited, private = ("local", "other") if is_edited_here else ("other", "local")
+        write({f"{edited}/a": "secret"})
+        edited_ns = Path(edited, "a").stat().st_mtime_ns
+        Path(private, "a").chmod(0o600)
+        await fs.sync("other", "/d", both=True)
+        for directory in ("local", "other"):
+            await fs.sync(directory, "/d", both=True)
+            file = Path(directory, "a")
+            assert file.read_text() == "secret"
+            assert file.stat().st_mode & 0o777 == 0o600
+            assert file.stat().st_mtime_ns == edited_ns
+
+    synced(scenario)
+
+
+def test_private_directory_stays_private_after_an_interrupted_upload(synced, monkeypatch):
+    async def die(*_arguments):
+        raise Killed
+
+    async def scenario(_api, fs):
+        write({"local/private/key": "secret"})
+        Path("local/private").chmod(0o700)
+        with monkeypatch.context() as patch:
+            patch.setattr(transfers.SyncUpload, "_put_many", die)
+            with pytest.raises(Killed):
+                await fs.sync("local", "/d", both=True)
+        await fs.sync("local", "/d", both=True)
+        await fs.sync("other", "/d", both=True)
+        assert Path("other/private").stat().st_mode & 0o777 == 0o700
+
+    synced(scenario)

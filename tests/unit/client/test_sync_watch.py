@@ -5,7 +5,7 @@
 import asyncio
 import os
 import shutil
-from contextlib import asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -129,5 +129,25 @@ def test_replaced_directory_deletes_nothing(tmp_path):
             await until(task.done)
             assert isinstance(task.exception(), InvalidInput)
         assert (await client.files.du("/d")).files == 4
+
+    run(tmp_path, scenario)
+
+
+def test_conflict_before_an_outage_is_reported(tmp_path, monkeypatch):
+    apply = engine.Sync._apply
+
+    async def fail_once(*_arguments, **_options):
+        monkeypatch.setattr(engine.Sync, "_apply", apply)
+        raise NoQuorum("no quorum")
+
+    async def scenario(_api, client):
+        fs = client.files
+        await fs.put("/d/a", b"theirs")
+        os.utime("ann/a", (0, 0))
+        monkeypatch.setattr(engine.Sync, "_apply", fail_once)
+        async with aclosing(fs.sync_watch("ann", "/d", both=True)) as results:
+            assert [each.path for each in (await anext(results)).conflicts] == ["a"]
+            await fs.put("/d/new", b"new")
+            assert not (await anext(results)).conflicts
 
     run(tmp_path, scenario)

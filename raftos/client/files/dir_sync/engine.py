@@ -1,13 +1,15 @@
 """Runs one sync in any direction: list, compare, plan, record the intent, change, and record the result.
 
 Nothing is deleted until every file that is not obstructed has been transferred. The record has each intended
-change before it is made, so the sync after a kill can tell it from a user's change.
+change before it is made, so the sync after a kill can tell it from a user's change. Likewise, a conflict
+copy is recorded from before it is made until it has been reported.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 
@@ -55,10 +57,11 @@ async def synchronize(
     async with locked(options.local, core.timeout_s) if is_locked else nullcontext():
         sync = Sync(files, core, sender, options, progress, is_recorded=is_recorded)
         done = await sync.run()
-    log_problems(done)
+        log_problems(done)
+        sync.mark_reported()
     if sync.errors:
         error = combined(sync.errors)
-        # The next sync takes a conflict copy for a new file, so only this one can report it.
+        # The caller gets no result, so the error has to name the conflict copies.
         message = "; ".join([error.message, *map(_describe, done.conflicts)])
         raise error_for(error.code, message, error.leader)
     return done
@@ -85,7 +88,7 @@ def log_problems(done: Synced) -> None:
 
 
 class Sync:
-    """One run. The caller holds the directory's lock, and reports `errors`."""
+    """One run. The caller holds the directory's lock, reports `errors`, and then calls `mark_reported`."""
 
     _listing: Listing
     _record: Record
@@ -136,6 +139,8 @@ class Sync:
         if self._is_restored and options.both and not options.force:
             raise InvalidInput(f"{RESTORED}, so nothing was changed; add --force once to merge both sides")
         self._recorded = recorded or {}
+        if self._is_recorded:
+            self._conflicts = await asyncio.to_thread(self._unreported_conflicts)
         self._listing = await list_sides(self._core, options, scope)
         self._cache = await asyncio.to_thread(HashCache, options.local if scope is None else None)
         try:
@@ -149,7 +154,17 @@ class Sync:
         finally:
             await asyncio.to_thread(self._cache.save)
 
+    def mark_reported(self) -> None:
+        """Keep later syncs from reporting the conflicts of this one again."""
+        if self._is_recorded and not self._options.dry_run:
+            self._record.forget_conflicts()
+
     # Planning
+
+    def _unreported_conflicts(self) -> list[ConflictCopy]:
+        """Return the conflict copies that an interrupted sync has left. Blocks."""
+        directory = self._options.local
+        return [each for each in self._record.read_conflicts() if os.path.lexists(directory / each.copy)]
 
     async def _compare(self, quiet_s: float, *, is_first: bool) -> None:
         options = self._options
@@ -225,8 +240,11 @@ class Sync:
     def _rename_conflicts(self, names: Sequence[str]) -> None:
         """Give the local entries the names of conflict copies, which then count as new. Blocks."""
         listing = self._listing
+        planned = {name: _conflict_copy(name) for name in sorted(names)}
+        if not self._options.dry_run:
+            self._record.write_conflicts([*self._conflicts, *planned.values()])
         copies: dict[str, str] = {}
-        for name in sorted(names):
+        for name, conflict in planned.items():
             if is_within(name, copies):
                 continue
             if name in listing.local.protected:  # Under another name, a pattern may no longer exclude them.
@@ -234,8 +252,7 @@ class Sync:
                     name, "both sides changed it, and it has excluded or skipped entries; move it away"
                 )
                 continue
-            folder, _, base = name.rpartition("/")
-            copy = f"{folder}/{conflict_name(base)}"
+            copy = f"/{conflict.copy}"
             try:
                 if not self._options.dry_run:
                     listing.local_path(name).rename(listing.local_path(copy))
@@ -243,7 +260,7 @@ class Sync:
                 listing.local.skip(name, f"both sides changed it, and it cannot be renamed: {error.strerror}")
             else:
                 copies[name] = copy
-                self._conflicts.append(ConflictCopy(name[1:], copy[1:]))
+                self._conflicts.append(conflict)
         for name in list(listing.local.nodes):
             for top in copies.keys() & lineage(name):
                 moved = copies[top] + name.removeprefix(top)
@@ -313,7 +330,7 @@ class Sync:
         finally:
             done = self._upload.done | self._download.done
             await self._save(done)
-        self.unfinished = {name for work in plan.works for name in (*work.send, *work.delete)} - done.keys()
+        self.unfinished |= {name for work in plan.works for name in (*work.send, *work.delete)} - done.keys()
         vanished = [
             each.source_path(name) for each in (self._upload, self._download) for name in each.vanished
         ]
@@ -372,6 +389,8 @@ class Sync:
         """Make the planned changes, and return the bytes transferred."""
         if self._options.both:
             self._share_folder_modes(plan)
+            await self._keep_new_modes(plan.up, self._download)
+            await self._keep_new_modes(plan.down, self._upload)
         obstructed = {work: work.obstructed(work.delete) for work in plan.works}
         sent_bytes = 0
         for work in plan.works:
@@ -401,6 +420,19 @@ class Sync:
                 if name in tree.nodes and tree.nodes[name].is_folder:
                     tree.nodes[name] = TreeEntry(True, Attributes(mode))
 
+    async def _keep_new_modes(self, work: Work, reverse: SyncUpload | SyncDownload) -> None:
+        """Give an edited file the mode that the other side has set, which its transfer would undo."""
+        modes = work.new_target_modes(self._compared.seen)
+        await reverse.set_modes(modes)
+        if self.errors:
+            self.unfinished |= modes.keys()
+            work.drop(set(modes))
+            return
+        for name, mode in modes.items():
+            entry = work.source.nodes[name]
+            attributes = msgspec.structs.replace(entry.attributes, mode=mode)
+            work.source.nodes[name] = msgspec.structs.replace(entry, attributes=attributes)
+
     async def _set_attributes(self, plan: Plan, work: Work) -> None:
         """Set the attributes that differ, and those of the folders that the changes have touched."""
         copy = self._copy_for(work)
@@ -414,6 +446,12 @@ class Sync:
         for name in [] if self.errors else work.update:
             compared = self._compared
             copy.done[name] = Seen(compared.local[name], compared.stored[name], nodes[name].attributes.mode)
+
+
+def _conflict_copy(name: str) -> ConflictCopy:
+    folder, _, base = name.rpartition("/")
+    copy = f"{folder}/{conflict_name(base)}"
+    return ConflictCopy(name[1:], copy[1:])
 
 
 def _count_files(nodes: dict[str, TreeEntry], names: Sequence[str]) -> int:

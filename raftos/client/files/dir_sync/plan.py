@@ -6,11 +6,11 @@ has been deleted.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from raftos.client.files.attributes import RESOLUTION_NS, is_outdated
 from raftos.client.files.dir_sync.comparison import Comparison
-from raftos.client.files.dir_sync.decision import ABSENT, UNSEEN, decide, side_with_old_mode
+from raftos.client.files.dir_sync.decision import ABSENT, UNSEEN, Seen, decide, side_with_old_mode
 from raftos.client.files.dir_sync.listing import Listing
 from raftos.client.files.dir_sync.types import Action, Change, Side
 from raftos.client.files.trees import Tree, is_within, lineage
@@ -33,6 +33,25 @@ class Work:
         """Return the entries to send that are at or below these entries of the target."""
         keys = set(map(self.key, obstacles))
         return {name for name in self.send if keys and is_within(self.key(name), keys)}
+
+    def new_target_modes(self, seen: Mapping[str, Seen]) -> dict[str, int]:
+        """Return the modes that only the target has changed, of the files that are to be replaced."""
+        modes = {}
+        for name in self.target.nodes.keys() & self.send:
+            source = self.source.nodes[name]
+            target = self.target.nodes[name]
+            if any(each.is_folder or each.is_link for each in (source, target)):
+                continue
+            former = seen.get(name, UNSEEN).mode
+            mode = target.attributes.mode
+            if (
+                former is not None
+                and source.attributes.mode == former
+                and mode is not None
+                and mode != former
+            ):
+                modes[name] = mode
+        return modes
 
     def drop(self, names: set[str]) -> None:
         self.send = [name for name in self.send if name not in names]

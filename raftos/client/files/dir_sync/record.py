@@ -1,7 +1,7 @@
 """Stores what a sync last saw, for one directory, cluster and folder, and locks the directory.
 
 A record is an SQLite file, so that a watch reads and writes only the names that change. A damaged record
-counts as none.
+counts as none. A small file beside it has the conflict copies that no sync has reported yet.
 """
 
 from __future__ import annotations
@@ -10,17 +10,21 @@ import asyncio
 import errno
 import os
 import time
-from collections.abc import AsyncIterator, Collection, Iterator, Mapping
+from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from raftos.client.files.dir_sync.decision import FOLDER, UNSEEN, Seen
+from raftos.client.files.dir_sync.types import ConflictCopy
 from raftos.client.files.hash_cache import cache_file, make_cache_folder
 from raftos.client.files.trees import is_within, lineage
+from raftos.common.durable import write_json
 from raftos.common.portable import lock_file
-from raftos.errors import Conflict, RaftosError
+from raftos.errors import UNDECODABLE, Conflict, RaftosError
 
 if TYPE_CHECKING:
     import sqlite3
@@ -50,6 +54,7 @@ class Record:
         self._stem = f"{cache.name}-{_short_hash(folder)}"
         self._cluster = _short_hash(cluster)
         self._file = cache.with_name(f"{self._stem}-{self._cluster}-{_short_hash(cluster_id)}.record")
+        self._conflicts_file = self._file.with_suffix(".conflicts")
         self._is_damaged = False
 
     def read(self, scope: Collection[str] | None = None) -> dict[str, Seen] | None:
@@ -98,6 +103,23 @@ class Record:
             db.execute(_SCHEMA)
             db.executemany(_REPLACE, rows)
             db.executemany("DELETE FROM seen WHERE name = ?", deleted)
+
+    def read_conflicts(self) -> list[ConflictCopy]:
+        """Return the conflict copies that an earlier sync was about to make, and has not reported."""
+        with suppress(FileNotFoundError, *UNDECODABLE):
+            return msgspec.json.decode(self._conflicts_file.read_bytes(), type=list[ConflictCopy])
+        return []
+
+    def write_conflicts(self, conflicts: Sequence[ConflictCopy]) -> None:
+        """Replace the unreported conflict copies atomically and durably."""
+        try:
+            write_json(self._conflicts_file, conflicts)
+        except OSError as error:
+            raise _unusable(self._file, error.strerror) from error
+
+    def forget_conflicts(self) -> None:
+        with suppress(OSError):  # The next sync then reports them again.
+            self._conflicts_file.unlink()
 
     @contextmanager
     def _open(self) -> Iterator[sqlite3.Connection]:

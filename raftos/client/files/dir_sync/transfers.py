@@ -6,13 +6,13 @@ import asyncio
 import os
 import stat
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
 
-from raftos.client.files.attributes import attributes_of
+from raftos.client.files.attributes import attributes_of, restore
 from raftos.client.files.batch_transfers import download_many, upload_many
 from raftos.client.files.dir_sync import comparison
 from raftos.client.files.dir_sync.comparison import LINK, STAMP, Comparison, fingerprint_of
@@ -22,20 +22,36 @@ from raftos.client.files.hash_cache import HashCache, signature_of
 from raftos.client.files.links import create_link, put_link, read_link, target_of
 from raftos.client.files.local_names import is_alias
 from raftos.client.files.staging import Staging
-from raftos.client.files.tree_copy import BATCH, TreeDownload, TreeUpload, parents_of
+from raftos.client.files.tree_copy import BATCH, Result, TreeCopy, TreeDownload, TreeUpload, parents_of
 from raftos.client.files.trees import batches, lineage
 from raftos.client.files.upload import Uploaded
 from raftos.errors import Conflict, NotFound, RaftosError, error_for
-from raftos.state.domains.files import Expected
+from raftos.state.domains.files import Attributes, Expected
+
+READABLE_BY_ALL = 0o055
+"""The mode bits that a download usually gives a folder without a stored mode."""
 
 
-class SyncUpload(TreeUpload):
-    """Changes the stored folder. `done` has the new record of each name that it has changed."""
+class _RecordedCopy(TreeCopy[Result]):
+    done: dict[str, Seen]
+    """The new record of each name that the copy has changed."""
+
+    async def _create(self, folders: Sequence[str]) -> None:
+        failures = len(self.errors)
+        await super()._create(folders)  # type: ignore[safe-super]  # the next base class has it
+        if len(self.errors) == failures:
+            self.done |= {
+                name: Seen(FOLDER, FOLDER, self.source.nodes[name].attributes.mode) for name in folders
+            }
+
+
+class SyncUpload(_RecordedCopy[Uploaded], TreeUpload):
+    """Changes the stored folder."""
 
     def begin(self, cache: HashCache, *, is_forced: bool) -> None:
         self._cache = cache
         self._is_forced = is_forced
-        self.done: dict[str, Seen] = {}
+        self.done = {}
 
     def _condition(self, name: str) -> Expected:
         if self._is_forced:
@@ -43,12 +59,12 @@ class SyncUpload(TreeUpload):
         return self.target.nodes[name].condition if name in self.target.nodes else 0
 
     async def _create(self, folders: Sequence[str]) -> None:
-        failures = len(self.errors)
+        """Also store the modes of private folders, so that no other host gets their files without them."""
         await super()._create(folders)
-        if len(self.errors) == failures:
-            self.done |= {
-                name: Seen(FOLDER, FOLDER, self.source.nodes[name].attributes.mode) for name in folders
-            }
+        modes = {name: self.source.nodes[name].attributes.mode for name in folders}
+        private = [name for name, mode in modes.items() if mode is not None and READABLE_BY_ALL & ~mode]
+        for batch in batches(private, BATCH):
+            await asyncio.gather(*(self._update(name, 0, Attributes(modes[name])) for name in batch))
 
     async def _put_many(self, names: Sequence[str]) -> list[Uploaded | RaftosError]:
         by_path = {self.remote_path(name): name for name in names}
@@ -89,6 +105,13 @@ class SyncUpload(TreeUpload):
         for name in emptied | (deleted & self.done.keys()):
             nodes.pop(name, None)
 
+    async def set_modes(self, modes: Mapping[str, int]) -> None:
+        nodes = self.target.nodes
+        for batch in batches(list(modes), BATCH):
+            await asyncio.gather(
+                *(self._update(name, nodes[name].condition, Attributes(modes[name])) for name in batch)
+            )
+
     def _note_failed_update(self, error: RaftosError) -> None:
         if not isinstance(error, NotFound):  # The next sync sees that another client has deleted the entry.
             super()._note_failed_update(error)
@@ -104,13 +127,13 @@ class SyncUpload(TreeUpload):
             self.done[name] = UNSEEN
 
 
-class SyncDownload(TreeDownload):
-    """Changes the local directory. `done` has the new record of each name that it has changed."""
+class SyncDownload(_RecordedCopy[Downloaded], TreeDownload):
+    """Changes the local directory."""
 
     def begin(self, compared: Comparison, *, is_forced: bool) -> None:
         self._compared = compared
         self._is_forced = is_forced
-        self.done: dict[str, Seen] = {}
+        self.done = {}
 
     def _require_unchanged(self, name: str) -> None:
         """Raise Conflict unless a local entry is absent, or the one that was compared. Blocks."""
@@ -142,14 +165,6 @@ class SyncDownload(TreeDownload):
         # Look again, because reading takes time.
         status = path.lstat()
         return status.st_size == entry.size_bytes and status.st_mtime_ns == entry.mtime_ns
-
-    async def _create(self, folders: Sequence[str]) -> None:
-        failures = len(self.errors)
-        await super()._create(folders)
-        if len(self.errors) == failures:
-            self.done |= {
-                name: Seen(FOLDER, FOLDER, self.source.nodes[name].attributes.mode) for name in folders
-            }
 
     async def _transfer(self, names: Sequence[str]) -> list[Downloaded | RaftosError]:
         by_path = {self.local_path(name): name for name in names}
@@ -188,6 +203,9 @@ class SyncDownload(TreeDownload):
         fingerprint = LINK + sha256(target).hexdigest()
         self.done[name] = Seen(fingerprint, fingerprint)
         return Downloaded(path, entry.version, entry.size_bytes, entry.sha256)
+
+    async def set_modes(self, modes: Mapping[str, int]) -> None:
+        await self._each(list(modes), lambda name: restore(self.local_path(name), Attributes(modes[name])))
 
     def _remove_link(self, name: str) -> None:
         self._require_unchanged(name)

@@ -73,10 +73,12 @@ class Watch:
                 names: Collection[str] = {WHOLE_TREE}
                 while True:
                     is_first = not self._has_synced
-                    done = await self._sync(names)
+                    sync = self._new_sync(self._options)
+                    done = await self._run(sync, names)
                     if done is not None and (is_first or _is_news(done)):
                         log_problems(done)
                         yield done
+                        sync.mark_reported()
                     names = await self._next_names(followers)
             finally:
                 for each in followers:
@@ -104,9 +106,8 @@ class Watch:
                 self._retry_at = math.inf
                 return names
 
-    async def _sync(self, names: Collection[str]) -> Synced | None:
+    async def _run(self, sync: Sync, names: Collection[str]) -> Synced | None:
         """Sync these names, and schedule what remains. Raises only the errors that need the user."""
-        sync = self._new_sync(self._options)
         try:
             is_whole = len(names) > MAX_NAMES or _identity(self._options.local) != self._directory_id
             scope = None if is_whole else await scope_of(self._core, self._options, names)
