@@ -145,6 +145,11 @@ def export(run: Invocation, name: str, path: str, stop: bool, home: bool) -> Non
     run.output.say(f"Exported to {path}.")
 
 
+_force_option = click.option(
+    "--force", is_flag=True, help="Continue even if the node cannot provide the volume's path."
+)
+
+
 @volume.command("import", waits=True, examples="raftos volume import data /exports/data.tar --node n2")
 @click.argument("name", type=Text(), shell_complete=volume_names)
 @click.argument("path", type=Text())
@@ -152,11 +157,12 @@ def export(run: Invocation, name: str, path: str, stop: bool, home: bool) -> Non
 @click.option(
     "--replace", is_flag=True, help="Replace the data of an existing volume, and restart its service."
 )
+@_force_option
 @pass_invocation
-def import_(run: Invocation, name: str, path: str, node: str | None, replace: bool) -> None:
+def import_(run: Invocation, name: str, path: str, node: str | None, replace: bool, force: bool) -> None:
     """Create the volume NAME from the tar file PATH in the file store."""
     with run.client() as client:
-        started = client.volumes.import_(name, path, node=node or "", replace=replace)
+        started = client.volumes.import_(name, path, node=node or "", replace=replace, force=force)
         with run.limited_wait("the import", "volume transfers"):
             done = _wait(run, client, started)
     run.output.say(f"Imported {name} on {done.node}.")
@@ -166,14 +172,15 @@ def import_(run: Invocation, name: str, path: str, node: str | None, replace: bo
 @click.argument("name", type=Text(), shell_complete=volume_names)
 @click.argument("node", type=Text(), shell_complete=nodes)
 @click.option("--wait", is_flag=True, help="Wait until the move has ended and the service is healthy.")
+@_force_option
 @pass_invocation
-def move(run: Invocation, name: str, node: str, wait: bool) -> None:
+def move(run: Invocation, name: str, node: str, wait: bool, force: bool) -> None:
     """Move the volume NAME to NODE, with its service.
 
     The service's other volumes move too. It runs during the copy, and stops only for the last changes.
     """
     with run.client() as client:
-        started = client.volumes.move(name, node)
+        started = client.volumes.move(name, node, force=force)
         if not wait:
             if started.warning:
                 run.output.warn(started.warning)

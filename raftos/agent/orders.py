@@ -163,9 +163,10 @@ class OrderBuilder:
         paths = [str(self._volumes.path(each)) for each in volumes] or [str(order.home)]
         argv = [*_TRANSFER_COMMAND, step.action, step.path, *paths]
         for volume in volumes:
-            if warning := await asyncio.to_thread(
-                self._volumes.reserve_link, volume, is_shared=self._is_shared
-            ):
+            warning = await asyncio.to_thread(self._volumes.reserve_link, volume, is_shared=self._is_shared)
+            if warning and step.must_keep_path:
+                raise CannotPrepare(f"{warning}; remove the cause, or accept another path with --force")
+            if warning:
                 order = order._replace(environment={**order.environment, TRANSFER_WARNING: warning})
         return order._replace(
             argv=argv, user=None, uid=None, home=None, cpu_weight=100, memory_bytes=TRANSFER_MEMORY_BYTES

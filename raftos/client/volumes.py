@@ -7,6 +7,8 @@ import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 
+from msgspec import UNSET
+
 from raftos.client.arguments import Duration, normalized, optional_seconds
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
@@ -66,14 +68,22 @@ class AsyncVolumes:
         """Start writing the caller's home on a node to a tar file in the file store."""
         return await self._core.command(StartTransfer("export", "", path, node), Transfer)
 
-    async def import_(self, name: str, path: str, *, node: str = "", replace: bool = False) -> Transfer:
-        """Start creating a volume from a tar file in the file store, or replacing one's data."""
-        command = StartTransfer("import", name, path, node, replace=replace)
+    async def import_(
+        self, name: str, path: str, *, node: str = "", replace: bool = False, force: bool = False
+    ) -> Transfer:
+        """Start creating a volume from a tar file in the file store, or replacing one's data.
+
+        A replacement fails if the node cannot provide the volume's path, unless `force` accepts another.
+        """
+        command = StartTransfer("import", name, path, node, replace=replace, force=force or UNSET)
         return await self._core.command(command, Transfer)
 
-    async def move(self, name: str, node: str) -> Transfer:
-        """Start moving a volume to another node, with its service and that service's other volumes."""
-        return await self._core.command(StartTransfer("move", name, "", node), Transfer)
+    async def move(self, name: str, node: str, *, force: bool = False) -> Transfer:
+        """Start moving a volume to another node, with its service and that service's other volumes.
+
+        The move fails if the node cannot provide a volume's path, unless `force` accepts another.
+        """
+        return await self._core.command(StartTransfer("move", name, "", node, force=force or UNSET), Transfer)
 
     async def transfers(self) -> Sequence[Transfer]:
         """List the unfinished and recent exports, imports and moves, oldest first."""

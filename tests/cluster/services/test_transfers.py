@@ -110,7 +110,8 @@ def test_postgres_moves_under_load_and_returns_from_a_backup(team):
     team.add("d", line)
     wait_until("the restore", lambda: "the restore is finished" in (team.folder / "d.log").read_text(), 120)
     team.log_in("d")
-    team.run("ann", "volume import postgres /home/ann/db.tar --replace --node d")
+    # The original cluster's copy on this host still has the volume's path.
+    team.run("ann", "volume import postgres /home/ann/db.tar --replace --node d --force")
     with team.client() as ann:
         assert count_rows(ann) == rows
 

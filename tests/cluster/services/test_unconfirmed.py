@@ -151,7 +151,9 @@ def test_teardown_works_without_the_node_and_lists_what_remains(cluster):
         assert f"task {task} may still run" in cluster.cli("task", "cancel", task).stderr
         assert f"{node} is down" in cluster.cli("flow", "cancel", flow).stderr
         assert cluster.cli("service", "stop", "late", "--wait").exit_code == 5
-        imported = cluster.cli("volume", "import", "moved", "/moved.tar", "--replace", "--node", other.name)
+        replacement = ("volume", "import", "moved", "/moved.tar", "--replace", "--node", other.name)
+        assert cluster.cli(*replacement).exit_code == 4  # The lost node on this host has the volume's path.
+        imported = cluster.cli(*replacement, "--force")
         assert imported.exit_code == 0, imported.output
         assert "the volume moved" in imported.stderr
 

@@ -108,7 +108,7 @@ def test_container_keeps_its_path(team, monkeypatch):
             podman("rm", "--all", "--force", "--time=0")
 
 
-def test_move_is_encrypted_and_reports_a_lost_path_and_the_crashes(team):
+def test_move_is_encrypted_and_loses_the_path_only_if_forced(team):
     team.set_up("a", "b")
     script = "cd $RAFTOS_VOLUME_DB; [ -e confidential ] || ln -s $PWD self; touch confidential; "
     script += "ls self/ && sleep 999"
@@ -120,7 +120,17 @@ def test_move_is_encrypted_and_reports_a_lost_path_and_the_crashes(team):
         ann.volumes.wait(move, timeout_s=120)
     team.run("ann", "volume move db a --wait")
     team.volumes("a")[0].parent.chmod(0o700)
-    failed = team.run("ann", "volume move db b --wait", check=False)
+    team.run("ann", "volume export db /home/ann/db.tar")
+    with team.client() as ann:
+        instances = [each.id for each in healthy(ann)]
+        assert instances
+        for line in ("volume move db b --wait", "volume import db /home/ann/db.tar --replace --node b"):
+            rejected = team.run("ann", line, check=False)
+            assert rejected.returncode == 4, rejected.stderr
+            assert "cannot keep its path" in rejected.stderr
+            assert "--force" in rejected.stderr
+            assert [each.id for each in healthy(ann)] == instances
+    failed = team.run("ann", "volume move db b --wait --force", check=False)
     assert failed.returncode == 1, failed.stderr
     assert (
         failed.stderr.index("cannot keep its path")

@@ -74,6 +74,7 @@ class TransferStep(msgspec.Struct, frozen=True, omit_defaults=True):
     path: str
     is_live: Annotated[bool, described("An instance may use the volumes meanwhile.")]
     is_encrypted: bool = False
+    must_keep_path: Annotated[bool, described("Fail if the node cannot provide a volume's path.")] = False
 
 
 class InstanceOptions(msgspec.Struct, frozen=True, omit_defaults=True):

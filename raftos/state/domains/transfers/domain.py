@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from raftos.levels import TRANSFERS_SINCE, VOLUME_PATHS_SINCE
+from raftos.levels import REQUIRED_PATHS_SINCE, TRANSFERS_SINCE, VOLUME_PATHS_SINCE
 from raftos.state.command import Rejected, Result
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.access import Origin, principals
@@ -81,6 +81,8 @@ def apply_start(db: sqlite3.Connection, command: StartTransfer, context: Context
         transfer.warning = "files that change during the export may be inconsistent in it"
     if command.kind != "export" and chosen[0].state == "ready" and context.level >= VOLUME_PATHS_SINCE:
         _plan_copy(db, transfer)
+        if context.level >= REQUIRED_PATHS_SINCE:
+            transfer.must_keep_path = command.force is not True
     return records.save(db, transfer, context.revision)
 
 

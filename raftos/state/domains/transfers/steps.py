@@ -61,7 +61,13 @@ def _submit_step(db: sqlite3.Connection, transfer: Transfer, context: Context) -
         )
     is_live = step == "upload" and not any(each.state == "locked" for each in _current(db, transfer))
     action = step if transfer.kind == "move" else transfer.kind
-    work = TransferStep(action, transfer.path, is_live, transfer.is_encrypted is True)
+    work = TransferStep(
+        action,
+        transfer.path,
+        is_live,
+        is_encrypted=transfer.is_encrypted is True,
+        must_keep_path=transfer.must_keep_path is True,
+    )
     spec = Spec(
         ("raftos-volume", work.action, *(each.name for each in transfer.volumes)),
         needs={"cpu": 0},

@@ -12,7 +12,8 @@ from typing import Annotated, ClassVar, Literal
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import TRANSFERS_SINCE
+from raftos.levels import REQUIRED_PATHS_SINCE, TRANSFERS_SINCE
+from raftos.state import features
 from raftos.state.command import Answers, Command, Query, described
 from raftos.state.domains.access import Origin, OriginField
 from raftos.state.domains.files import check_path
@@ -40,6 +41,11 @@ class StartTransfer(Command, frozen=True, tag="transfers.start"):
     replace: Annotated[bool, described("Let an import replace a volume's data.")] = False
     owner: Owner = ""
     origin: OriginField = msgspec.UNSET
+    force: Annotated[
+        bool | msgspec.UnsetType,
+        described("Move or import even if the node cannot provide the volume's path."),
+        features.since(REQUIRED_PATHS_SINCE),
+    ] = msgspec.UNSET
 
     def validate(self) -> None:
         if self.kind == "export" and (bool(self.volume) == bool(self.node) or (self.stop and self.node)):
@@ -94,6 +100,9 @@ class Transfer(msgspec.Struct):
     error: Annotated[str, described("Why it failed; empty otherwise.")] = ""
     warning: str = ""
     is_encrypted: bool | msgspec.UnsetType = msgspec.UNSET
+    must_keep_path: Annotated[
+        bool | msgspec.UnsetType, described("It fails if the node cannot provide a volume's path.")
+    ] = msgspec.UNSET
 
     @property
     def is_of_home(self) -> bool:
