@@ -122,8 +122,8 @@ class BatchedCall(Attempts, eq=False, kw_only=True):
     """Whether its request id may be far from cluster time. Never set once it may have been applied."""
     has_expired: bool = False
     was_deferred: bool = False
-    index_progress: int | None = None
-    """The highest `BuildingIndex.progress` that a member has reported for this search."""
+    index_progress: frozenset[int] = frozenset()
+    """Each `BuildingIndex.progress` that was reported for this search. Every member has its own count."""
 
     @property
     def is_held_up(self) -> bool:
@@ -505,11 +505,11 @@ class Batcher:
 
     def _wait_for_index(self, call: BatchedCall, progress: int) -> None:
         """Report that a search waits for an index, and move its deadline while the index grows."""
-        if call.index_progress is None:
+        if not call.index_progress:
             logging.getLogger(WARNINGS).warning("the member is building its search index; waiting for it")
-        elif progress <= call.index_progress:
+        elif progress in call.index_progress:
             return
-        call.index_progress = progress
+        call.index_progress |= {progress}
         if not self._is_deadline:
             call.deadline = time.monotonic() + self._timeout_s
 
@@ -529,7 +529,8 @@ class Batcher:
 
     def _timeout_error(self, call: BatchedCall, *, in_flight: bool = False) -> RaftosError:
         """Return the error for a call that has run out of time."""
-        if call.is_held_up and not in_flight:  # The calls before it show why.
+        waits_for_index = isinstance(call.throttled, BuildingIndex)
+        if call.is_held_up and not in_flight and not waits_for_index:  # The calls before it show why.
             error = self._last_error or Overloaded(
                 f"the request waited behind other calls, and was not started within "
                 f"{self._timeout_s:g} s; make fewer calls at a time, or omit `timeout_s`"

@@ -1,5 +1,6 @@
 """What clients see while a member builds its search index."""
 
+import threading
 from contextlib import asynccontextmanager
 
 import pytest
@@ -47,14 +48,20 @@ def test_first_search_warns_waits_and_obeys_grants(tmp_path, caplog):
     assert caplog.text.count("building its search index") == 1
 
 
-def test_search_outlasts_the_default_timeout_only_while_the_build_progresses(tmp_path, monkeypatch):
+@pytest.mark.parametrize("first_progress", [0, 1_000])
+def test_search_outlasts_the_default_timeout_only_while_the_build_progresses(
+    tmp_path, monkeypatch, first_progress
+):
+    """The first response may come from a member that was further, and has failed since."""
     attempts = []
     not_ready = matching.Matcher._not_ready
 
     async def scenario(api, admin):
         def progress_ten_times(matcher):
             attempts.append(True)
-            api.member.machine.search_index.progress = min(len(attempts), 10)
+            api.member.machine.search_index.progress = (
+                min(len(attempts), 10) if attempts[1:] else first_progress
+            )
             return not_ready(matcher)
 
         await fill(admin)
@@ -67,3 +74,27 @@ def test_search_outlasts_the_default_timeout_only_while_the_build_progresses(tmp
 
     run(tmp_path, scenario)
     assert len(attempts) > 10
+
+
+def test_timeout_during_a_retry_still_names_the_build(tmp_path, monkeypatch):
+    attempts = []
+    has_timed_out = threading.Event()
+    not_ready = matching.Matcher._not_ready
+
+    def hang_after_the_first(matcher):
+        if attempts:
+            has_timed_out.wait(30)
+        attempts.append(True)
+        return not_ready(matcher)
+
+    async def scenario(api, admin):
+        await fill(admin)
+        monkeypatch.setattr(matching.Matcher, "_not_ready", hang_after_the_first)
+        async with client_of(api, timeout_s=2) as client:
+            try:
+                with pytest.raises(BuildingIndex):
+                    await client.chat.search("rare")
+            finally:
+                has_timed_out.set()
+
+    run(tmp_path, scenario)
