@@ -1,5 +1,7 @@
 """Maintains this member's chat search index in the background, once a search has needed it.
 
+The upgrade that drops the replicated index of a large chat also starts one, so that searches keep working.
+
 SQLite builds each segment on a thread of low priority. Reading and folding the texts needs the GIL, so it has
 normal priority: on a busy host, the event loop would otherwise wait long for a descheduled thread.
 """
@@ -21,7 +23,7 @@ from raftos.common.background import Jobs
 from raftos.errors import NotReady
 from raftos.levels import LOCAL_INDEX_SINCE
 from raftos.member.health.low_priority import start_thread
-from raftos.state.domains.chat.indexing import SEGMENT_BYTES, Indexer
+from raftos.state.domains.chat.indexing import SEGMENT_BYTES, Indexer, has_large_replicated_index
 from raftos.state.machine import Machine
 
 MIN_PAUSE_S = 5.0
@@ -42,6 +44,7 @@ class SearchIndexer:
         self._lock = asyncio.Lock()
         self._verify_at_s = 0.0
         self._is_needed = False
+        self._awaits_upgrade = machine.level < LOCAL_INDEX_SINCE
         self._updated_index = -1
         self._requested = asyncio.Event()
         self._cancelled = threading.Event()
@@ -64,6 +67,10 @@ class SearchIndexer:
 
     async def _update(self) -> float | None:
         """Update the index if that is due. Returns the pause, or None while no search has needed an index."""
+        if self._awaits_upgrade and not self._is_needed:
+            self._awaits_upgrade = False
+            if await asyncio.to_thread(self._has_large_replicated_index):
+                self._is_needed = True
         if not self._is_needed and not self._index.folder.exists():
             return None
         saved_index = self._machine.saved_index
@@ -75,6 +82,12 @@ class SearchIndexer:
             self._updated_index = -1
             await asyncio.sleep(MIN_PAUSE_S)  # Searches would otherwise cause one failure after another.
         return min(max(MIN_PAUSE_S, REST_SHARE * worked_s), MAX_PAUSE_S)
+
+    def _has_large_replicated_index(self) -> bool:
+        with suppress(NotReady), closing(self._machine.reader()) as reader:
+            _, is_large = reader.at_once(has_large_replicated_index)
+            return is_large
+        return False
 
     async def erase(self) -> None:
         """Delete now what the index holds of removed messages. The next update fills the gaps."""

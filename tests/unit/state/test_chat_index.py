@@ -9,6 +9,7 @@ import pytest
 
 from raftos.errors import BuildingIndex, NotReady
 from raftos.levels import MIN_LEVEL
+from raftos.member.search_indexer import SearchIndexer
 from raftos.state import db_files, reader, search_index
 from raftos.state.command import Ok
 from raftos.state.domains import chat
@@ -233,3 +234,30 @@ def test_erase_deletes_only_the_outdated_segments(indexed):
         indexing.Indexer(index, state).erase()
     assert len(index.segments) == count - 1
     assert b"wordfish" not in stored(indexed)
+
+
+def test_long_messages_among_short_ones_are_read_in_small_batches(feeder, monkeypatch):
+    """Decoding a batch holds the GIL, and a scan checks its time only between batches."""
+    monkeypatch.setattr(texts, "MAX_BATCH_ROWS", 500)
+    enabled(feeder.machine)
+    feeder.do(Create("r"), *[post("ä" * 30_000)] * 60)
+    feeder.do(*[post()] * 200)
+    with closing(feeder.machine.reader()) as state:
+        _, batches = state.at_once(lambda db: list(texts.read_texts(db, 0, 1_000)))
+    assert max(each.size_bytes for each in batches) < 2**20
+    revisions = [revision for each in batches for revision, _, _ in each.rows]
+    assert len(revisions) == len(set(revisions)) == 260
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(("count", "is_built"), [(2, False), (40, True)])
+async def test_upgrade_replaces_the_index_of_a_large_chat_without_a_search(feeder, count, is_built):
+    enabled(feeder.machine, MIN_LEVEL)
+    feeder.do(Create("r"), *[post("password swordfish")] * count)
+    indexer = SearchIndexer(feeder.machine)
+    await indexer._update()
+    enabled(feeder.machine)
+    feeder.do(post())
+    feeder.ask(chat.History("r"))
+    await indexer._update()
+    assert (b"wordfish" in stored(feeder)) is is_built

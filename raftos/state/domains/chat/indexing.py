@@ -11,11 +11,13 @@ from contextlib import closing
 from functools import partial
 from itertools import pairwise
 
+from raftos.levels import LOCAL_INDEX_SINCE, SPELLINGS_SINCE
 from raftos.state.domains.chat.texts import changed_in, existing, position_of, read_texts
 from raftos.state.reader import Reader
 from raftos.state.search_index import Coverage, SearchIndex, Segment, Staging
 from raftos.state.search_terms import index_spellings
 from raftos.state.space import require_room
+from raftos.state.tally import enabled_level
 
 SEGMENT_BYTES = 8 * 2**20
 """The size of the messages in a full segment. An edit rewrites one segment, and a search opens them all."""
@@ -95,7 +97,7 @@ class Indexer:
             gaps.append((segment.coverage.through, through))
             through = segment.coverage.after
         tail, *older = [*gaps, (0, through)]
-        _, is_long = self._reader.at_once(partial(_is_long, *tail))
+        _, is_long = self._reader.at_once(partial(_has_size, TAIL_BYTES, *tail))
         return [tail, *older] if is_long else older
 
     def _merges(self) -> list[tuple[int, int]]:
@@ -158,11 +160,19 @@ def _is_current(segment: Segment, db: sqlite3.Connection) -> bool:
     return not changed_in(db, segment) and len(existing(db, oldest)) == len(oldest)
 
 
-def _is_long(after: int, through: int, db: sqlite3.Connection) -> bool:
-    """Whether the messages of a range are worth a segment."""
+def has_large_replicated_index(db: sqlite3.Connection) -> bool:
+    """Whether the state still holds the index, of more messages than a search should wait for."""
+    if not SPELLINGS_SINCE <= enabled_level(db) < LOCAL_INDEX_SINCE:
+        return False
+    _, revision = position_of(db)
+    return _has_size(SEGMENT_BYTES, 0, revision, db)
+
+
+def _has_size(min_bytes: int, after: int, through: int, db: sqlite3.Connection) -> bool:
+    """Whether the messages of a range have at least this size."""
     size_bytes = 0
     for batch in read_texts(db, after, through + 1):
         size_bytes += batch.size_bytes
-        if size_bytes >= TAIL_BYTES:
+        if size_bytes >= min_bytes:
             return True
     return False

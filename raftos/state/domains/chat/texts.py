@@ -17,6 +17,8 @@ from raftos.state.tally import EVENTS_RESUMED, ROW_BYTES
 
 BATCH_BYTES = 128 * 1024
 """Small enough to decode and fold in milliseconds."""
+MAX_BATCH_BYTES = 4 * BATCH_BYTES
+"""A batch with unexpectedly long messages is read again with fewer rows, because decoding holds the GIL."""
 FIRST_BATCH_ROWS = 32
 MAX_BATCH_ROWS = 500
 FILTER_WORDS = 2
@@ -25,9 +27,11 @@ FILTER_WORDS = 2
 _BATCH = """
     SELECT count(*), min(revision), min(sequence), total(size) FILTER (WHERE revision > :after),
     count(*) FILTER (WHERE revision > :after),
-    json_group_array(json_array(revision, room, text)) FILTER (
-        WHERE revision > :after AND size AND ({contains} OR length(text) < size)
-    )
+    CASE WHEN count(*) = 1 OR total(size) FILTER (WHERE revision > :after) <= :max_bytes THEN
+        json_group_array(json_array(revision, room, text)) FILTER (
+            WHERE revision > :after AND size AND ({contains} OR length(text) < size)
+        )
+    END
     FROM (
         SELECT revision, room, sequence, text, length(CAST(text AS BLOB)) AS size FROM chat_messages
         WHERE {selection} DESC LIMIT :rows
@@ -77,20 +81,25 @@ def read_texts(
     if only is not None:
         selection = _OF_LIST
     statement = _BATCH.format(contains=contains, selection=selection)
-    constants = {"after": after, "room": room, "only": json.dumps(only), **patterns}
+    constants = {"after": after, "room": room, "only": json.dumps(only), "max_bytes": MAX_BATCH_BYTES}
     sequence = MAX_INTEGER
     rows = FIRST_BATCH_ROWS
     while True:
         position = {"before": before, "sequence": sequence, "rows": rows}
-        count, before, sequence, text_bytes, in_range, texts = db.execute(
-            statement, constants | position
+        count, oldest, oldest_sequence, text_bytes, in_range, texts = db.execute(
+            statement, constants | patterns | position
         ).fetchone()
         if not in_range:
             return
         size_bytes = int(text_bytes) + in_range * ROW_BYTES
-        yield Batch(list(map(tuple, json.loads(texts))), before, size_bytes)
+        if texts is None:
+            rows = max(1, in_range * BATCH_BYTES // size_bytes)
+            continue
+        yield Batch(list(map(tuple, json.loads(texts))), oldest, size_bytes)
         if count < rows or in_range < count:
             return
+        before = oldest
+        sequence = oldest_sequence
         rows = max(1, min(4 * rows, rows * BATCH_BYTES // size_bytes, MAX_BATCH_ROWS))
 
 
