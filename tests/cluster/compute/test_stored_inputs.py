@@ -251,6 +251,17 @@ def test_reuse_of_a_count_does_not_hide_a_clash(ann, home):
     assert ann.files.status(f"{home}/same").version == 1
 
 
+@pytest.mark.parametrize(("count", "is_stored"), [(None, False), (2, True)])
+def test_run_names_the_output_folder_only_if_a_task_has_succeeded(ann, cli, home, count, is_stored):
+    work = 'touch $RAFTOS_OUTPUT/made; [ "$RAFTOS_TASK_INDEX" = 1 ] || sleep 99'
+    write({"job.sh": f"trap 'exit 0' TERM; {work}"})
+    array = ("--count", str(count)) if count else ()
+    ran = cli("run", "job.sh", "--output-to", f"{home}/out", "--time-limit", "5s", *array)
+    assert ran.exit_code != 0
+    assert "--output-dir DIR" in ran.stderr
+    assert (f"Stored in {home}/out;" in ran.stderr) is is_stored
+
+
 def test_reuse_of_a_flow_does_not_hide_a_clash(ann, home):
     store(ann, home, {"in/a/same": "a", "in/b/same": "b"})
     step = f'script = "picky.sh"\nargs = ["{{}}"]\neach-file = "{home}/in/*/*"\noutput-to = "{home}/out"'
