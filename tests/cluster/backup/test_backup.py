@@ -320,6 +320,19 @@ def test_killed_backup_and_restore_resume(cluster, target, tmp_path, monkeypatch
 
 
 @pytest.mark.nightly
+def test_target_in_the_cluster_itself_is_rejected(client, cluster, tmp_path, monkeypatch):
+    with cluster.client() as store:
+        use_s3(store, monkeypatch, tmp_path)
+        store.files.mkdir("/own")
+        with pytest.raises(InvalidInput, match="in the cluster that it would back up"):
+            store.backup.create("s3://own/main", new_target=True)
+        assert list(store.files.ls("/own")) == []
+        client.files.mkdir("/own")  # The same name in another cluster is no obstacle.
+        assert client.backup.create("s3://own/main", new_target=True).complete
+        client.files.rm("/own")
+
+
+@pytest.mark.nightly
 def test_s3_target_with_live_and_stale_locks(client, cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(leases, "LEASE_S", 8.0)
     monkeypatch.setattr(leases, "RENEW_S", 0.3)

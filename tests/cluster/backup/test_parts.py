@@ -60,7 +60,18 @@ def test_folder_keeps_its_links_modes_and_times(cluster, tmp_path, caplog):
         ]
 
 
-def test_keys_and_messages_return_from_an_encrypted_s3_target(cluster, tmp_path, monkeypatch):
+@pytest.fixture
+def bucket(tmp_path, monkeypatch):
+    """The bucket `backups` in another cluster."""
+    with running_cluster(tmp_path / "store", 1) as other:
+        other.start()
+        with other.client() as store:
+            use_s3(store, monkeypatch, tmp_path)
+            store.files.mkdir("/backups")
+        yield
+
+
+def test_keys_and_messages_return_from_an_encrypted_s3_target(cluster, bucket, tmp_path, monkeypatch):
     url = "s3://backups/main"
     monkeypatch.setattr("raftos.backup.catalog.MAX_ROWS", 2)
     (key_file := tmp_path / "key").write_text("sesame")
@@ -69,8 +80,6 @@ def test_keys_and_messages_return_from_an_encrypted_s3_target(cluster, tmp_path,
         return cluster.cli("backup", command, url, *words, "--passphrase-file", str(key_file))
 
     with cluster.client() as client:
-        use_s3(client, monkeypatch, tmp_path)
-        client.files.mkdir("/backups")
         client.chat.create("room")
         for key, value in KEYS.items():
             client.kv.put(key, value)
