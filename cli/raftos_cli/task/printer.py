@@ -187,7 +187,8 @@ class AttemptFilter:
         if task.attempt != self._attempt and task.state not in {"pending", "assigned"}:
             if self._attempt:
                 self._printer.run.output.say(
-                    f"Attempt {self._attempt} did not succeed; this is attempt {task.attempt} of {task.id}."
+                    f"Attempt {self._attempt} of task {task.id} did not succeed; "
+                    f"this is attempt {task.attempt}."
                 )
             self._attempt = task.attempt
             self._lost_end = None
