@@ -10,7 +10,7 @@ def test_every_howto_is_run_or_listed() -> None:
     assert {page.stem for page in HOWTOS.glob("*.md")} == {
         each.partition("#")[0] for each in EXAMPLES
     } | NOT_RUN
-    assert "(../howto/containers.md) | not available" in (ROOT / "docs/operations/kubernetes.md").read_text()
+    assert "(../howto/containers.md) | not available" in (ROOT / "docs/reference/kubernetes.md").read_text()
 
 
 @pytest.mark.parametrize("page", EXAMPLES)
