@@ -35,7 +35,8 @@ DESTRUCTIVE = (
 
 
 def guide_commands():
-    pages = (page.read_text(encoding="utf-8") for page in sorted(ROOT.glob("docs/howto/*.md")))
+    paths = [*sorted(ROOT.glob("docs/howto/*.md")), ROOT / "docs/reference/from-other-tools.md"]
+    pages = (page.read_text(encoding="utf-8") for page in paths)
     found = [command.replace("\\|", "|") for text in pages for command in COMMAND.findall(text)]
     return list(dict.fromkeys([*found, *DESTRUCTIVE]))
 
