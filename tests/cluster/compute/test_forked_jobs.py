@@ -10,6 +10,7 @@ import pytest
 from raftos.host.home import Home
 from tests.cluster.harness.agents import client_of_token, isolated_agent, needs_root, new_token
 from tests.cluster.services.instances import one_member
+from tests.interpreter import needs_public_python
 from tests.trees import write
 from tests.waiting import wait_until
 
@@ -56,6 +57,7 @@ def run_array(cluster, name):
 
 
 @needs_root
+@needs_public_python
 def test_jobs_of_two_principals_are_forked_from_a_server_without_their_secrets(cluster, tmp_path):
     write({"report.py": REPORT})
     with isolated_agent(cluster, tmp_path / "agent"):

@@ -16,6 +16,7 @@ from raftos.agent.supervisor.run import Order, boot_s
 from raftos.agent.supervisor_client import connect
 from raftos.launcher import layout
 from tests.cluster.harness.agents import needs_root
+from tests.interpreter import needs_public_python
 from tests.unit.agent.supervisor_harness import is_alive, supervised
 
 SOURCE = Path(layout.__file__).parent
@@ -122,7 +123,7 @@ async def servers(harness):
 
 
 @pytest.mark.parametrize("kind", ["cgroup", "tree"])
-@pytest.mark.parametrize("has_uid", [False, pytest.param(True, marks=needs_root)])
+@pytest.mark.parametrize("has_uid", [False, pytest.param(True, marks=[needs_root, needs_public_python])])
 async def test_forked_launcher_has_the_state_of_a_new_one(tmp_path, work, install, kind, has_uid):
     node = install()
     arguments = ("", "two words", "é\n")
@@ -224,6 +225,7 @@ async def test_plain_tasks_start_no_server(tmp_path):
 
 
 @needs_root
+@needs_public_python
 async def test_root_runs_no_archive_that_another_user_could_replace(tmp_path, work, install):
     node = install()
     os.chown(work.parent, UID, UID)
