@@ -68,11 +68,48 @@ else:
     print(queue.take().item)
 """
 
+BUSY_DAEMON_THREAD = """
+import atexit, threading
+atexit.register(lambda: thread.join())  # Runs after the exit has closed the client.
+import raftos
+from raftos.client.replicated import watchdog
+
+class Stuck(raftos.Replicated):
+    @raftos.command
+    def hang(self) -> None:
+        has_begun.set()
+        threading.Event().wait()
+
+def hang():
+    client.replicated.open("stuck", Stuck).hang()
+
+def poll():
+    while True:
+        client.kv.put("key", "value")
+        has_begun.set()
+
+def watch():
+    with client.kv.watch("key") as changes:
+        has_begun.set()
+        for change in changes:
+            pass
+    client.kv.put("key", "the watch has ended")
+
+watchdog.SLOW_S = 0.2
+has_begun = threading.Event()
+client = raftos.Client()
+thread = threading.Thread(target=TARGET, daemon=True)
+thread.start()
+has_begun.wait()
+"""
+
 
 def run(program):
-    return subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, text=True, timeout=30, check=True
+    ran = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, timeout=30, check=False
     )
+    assert ran.returncode == 0, ran.stderr
+    return ran
 
 
 def test_calls_work_after_the_main_module_has_ended(cluster):
@@ -82,6 +119,12 @@ def test_calls_work_after_the_main_module_has_ended(cluster):
 @pytest.mark.parametrize("call", ["call_blocking()", "asyncio.run(call_async())"])
 def test_process_exits_during_an_endless_command(cluster, call):
     assert run(f"{ENDLESS_COMMAND}{call}; print('done')").stdout == "done\n"
+
+
+@pytest.mark.parametrize("target", ["hang", "poll", "watch"])
+def test_daemon_thread_ends_silently_at_exit(cluster, target):
+    """Python aborts if a daemon thread is printing a traceback when the interpreter finalizes."""
+    assert "Traceback" not in run(BUSY_DAEMON_THREAD.replace("TARGET", target)).stderr
 
 
 def test_forked_child_does_not_wait_for_its_parents_threads(cluster):
