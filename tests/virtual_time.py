@@ -19,18 +19,21 @@ import asyncio
 import math
 import os
 import select
+import socket
 import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 
 import pytest
 
 POLL_S = 0.001
 MAX_JUMP_S = 0.1
-"""Bounded, because the kernel can take a few real milliseconds to deliver data on loopback."""
+"""Bounded, because the kernel's own timers, such as that of a delayed ACK, run in real time."""
+DELIVERY_S = 5.0
+"""How long a busy kernel may take to deliver a packet on loopback."""
 ITERATION_S = 1e-5
 """The cost of a loop iteration, so that a loop that never waits still reaches its deadlines."""
 MAX_GAP_S = 0.05
@@ -89,6 +92,15 @@ def _threads_of(pool):
     if isinstance(pool, ThreadPoolExecutor):
         return pool._threads
     return {thread for thread in threading.enumerate() if thread.name == pool.THREAD_NAME}
+
+
+def _wait_for_loopback():
+    """Wait for the packets in flight. Otherwise a jump would turn their delay into a timeout."""
+    with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as last:  # A test may exhaust descriptors.
+        last.settimeout(DELIVERY_S)
+        last.bind(("127.0.0.1", 0))
+        last.sendto(b"", last.getsockname())
+        last.recv(1)
 
 
 class VirtualClock:
@@ -193,6 +205,7 @@ class VirtualClock:
             step_s = POLL_S
         else:
             step_s = MAX_JUMP_S
+            _wait_for_loopback()
         self._quiet_polls += 1
         self._jobs = {job: polls + 1 for job, polls in self._jobs.items()}
         if not readable.poll(0):
