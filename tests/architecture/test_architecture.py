@@ -43,7 +43,7 @@ LONGEST_FUNCTION_LINES = 70
 DOMAIN_FILES = (
     "blocks", "spec", "conditions", "waits", "causes", "instance", "settings",
     "list_types", "attribute_types", "bucket_types", "chunk_types",
-    "default_types", "event_types", "restore_types",
+    "default_types", "event_types", "output_types", "restore_types",
     "bundle_types", "copy_types", "multipart_types", "grants", "limit_types", "policy_types", "purge_types",
     "types",
     "user_types", "stages", "rows", "principals", "records", "tree", "names", "policies", "limits",
@@ -340,6 +340,7 @@ def test_clients_load_only_type_definitions() -> None:
         "bundle_types",
         "copy_types",
         "multipart_types",
+        "output_types",
         "purge_types",
         "restore_types",
     }

@@ -129,3 +129,50 @@ def test_unusable_destination_is_rejected_at_submission(cluster):
     assert rejection_code(cluster, Submit(Spec(ARGV, output_to="/file/d"))) == "conflict"
     assert rejection_code(cluster, Submit(Spec(ARGV, output_to="/a/../b"))) == "invalid"
     assert rejection_code(cluster, Submit(Spec(("true",), output_to="/out"))) == "invalid"
+
+
+def group(cluster, *outputs_by_rank, size=2):
+    """Submit groups, start their ranks, and let each write its outputs."""
+    count = len(outputs_by_rank)
+    job = cluster.ok(Submit(Spec(ARGV, output_to="/out"), count=count, together=size))["id"]
+    ranks = layout.task_ids(job, count)
+    for rank, names in zip(ranks, outputs_by_rank, strict=True):
+        write(cluster, rank, names)
+    return ranks
+
+
+@pytest.mark.parametrize("is_one_command", [False, True])
+def test_group_stores_its_outputs_when_its_last_rank_succeeds(cluster, is_one_command):
+    first, second, other, _ = group(cluster, ["d/a"], ["d/b"], ["c"], ["e"])
+    if is_one_command:
+        finish(cluster, second, other, first)
+    else:
+        finish(cluster, second, other)
+        assert stored(cluster) == {}
+        finish(cluster, first)
+    assert stored(cluster) == {"d/a": 1, "d/b": 1}
+
+
+def test_failed_group_stores_nothing(cluster):
+    first, second = group(cluster, ["model"], [])
+    finish(cluster, first)
+    finish(cluster, second, code=1)
+    assert stored(cluster) == {}
+
+
+@pytest.mark.parametrize("names", [("a", "a"), ("a", "a/b"), ("a/b/c", "a")])
+def test_ranks_with_clashing_outputs_store_nothing(cluster, names):
+    first, second = group(cluster, ["0", names[0]], [names[1]])
+    _, last = finish(cluster, first, second)
+    assert last.state == "failed"
+    assert "/out/a" in last.reason
+    assert stored(cluster) == {}
+
+
+def test_quota_counts_all_ranks(cluster):
+    first, second = group(cluster, ["a"], ["b"])
+    cluster.ok(files.Mkdir("/out"))
+    cluster.ok(files.Set("/out", quota_bytes=files.CHUNK_BYTES))
+    _, last = finish(cluster, first, second)
+    assert last.state == "failed"
+    assert stored(cluster) == {}

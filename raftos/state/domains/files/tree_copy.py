@@ -1,4 +1,4 @@
-"""Copies a folder's contents into another folder atomically: `plan_copy` validates all, and `copy` writes.
+"""Copies the contents of folders into another atomically: `plan_copy` validates all, and `copy` writes.
 
 One revision can name only 255 new entries (`tree.ID_BITS`), so each copied entry takes a revision of its own.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections import Counter
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from raftos.errors import InvalidInput
@@ -22,9 +23,9 @@ from raftos.state.domains.files.apply import (
     write_copy,
 )
 from raftos.state.domains.files.charges import check_retained
-from raftos.state.domains.files.multipart_types import Walk
+from raftos.state.domains.files.multipart_types import Found, Walk
 from raftos.state.domains.files.spec import check_path
-from raftos.state.domains.files.tree import Folder, Spot, check_ancestors, check_room, find
+from raftos.state.domains.files.tree import Folder, check_ancestors, check_room, find
 from raftos.state.domains.files.types import Mkdir
 from raftos.state.domains.files.walk import walk_visible
 from raftos.state.limits import shown
@@ -35,6 +36,8 @@ ROWS_PER_ENTRY = 10
 
 
 class PlannedEntry(NamedTuple):
+    source: str
+    """The folder that it is copied from."""
     to: str
     content: Content | None
     """None for a folder."""
@@ -55,32 +58,50 @@ def check_folder(db: sqlite3.Connection, path: str) -> Rejected | None:
 
 
 def plan_copy(
-    db: sqlite3.Connection, source: str, to: str, max_entries: int, context: Context
+    db: sqlite3.Connection, sources: Sequence[str], to: str, max_entries: int, context: Context
 ) -> list[PlannedEntry] | Rejected:
-    """Return the entries to write, or why one of them cannot be. A missing source has no entries."""
-    if find(db, source).folder is None:
-        return []
-    page = walk_visible(db, Walk(source, limit=max_entries), lambda _name: True)
-    if page.more:
-        return Rejected(
-            "too_large", f"there are more than {max_entries:,} entries; pack them into an archive"
-        )
-    if page.items and context.counts[STATE_BYTES] >= context.most[STATE_BYTES]:
+    """Return the entries to write, or why one of them cannot be. A missing source has no entries.
+
+    If several sources have a file of one name, each has an entry.
+    """
+    listed: list[tuple[str, Found]] = []
+    for source in sources:
+        if find(db, source).folder is None:
+            continue
+        page = walk_visible(db, Walk(source, limit=max_entries), lambda _name: True)
+        listed += [(source, found) for found in page.items]
+        if page.more or len(listed) > max_entries:
+            return Rejected(
+                "too_large", f"there are more than {max_entries:,} entries; pack them into an archive"
+            )
+    if listed and context.counts[STATE_BYTES] >= context.most[STATE_BYTES]:
         return Rejected("no_space", "the state is full; delete something, or raise the quota `state.bytes`")
-    context.expect_rows(len(page.items) * ROWS_PER_ENTRY)
+    context.expect_rows(len(listed) * ROWS_PER_ENTRY)
     growth = _Growth()
     entries = []
-    for found in page.items:
+    for source, found in listed:
         name = found.name.removesuffix("/")
         path = f"{to.rstrip('/')}/{name}"
         if found.version:
-            entry = _plan_file(db, find(db, f"{source}/{name}"), path, growth, context)
+            entry = _plan_file(db, source, name, path, growth, context)
         else:
-            entry = check_folder(db, path) or PlannedEntry(path, None, {})
+            entry = check_folder(db, path) or PlannedEntry(source, path, None, {})
         if isinstance(entry, Rejected):
             return entry
         entries.append(entry)
-    return growth.check(db) or entries
+    return _check_kinds(entries) or growth.check(db) or entries
+
+
+def _check_kinds(entries: list[PlannedEntry]) -> Rejected | None:
+    """Reject entries of which one is a file where another needs a folder."""
+    files = {entry.to for entry in entries if entry.content is not None}
+    for entry in entries:
+        folder = entry.to if entry.content is None else entry.to.rpartition("/")[0]
+        while folder:
+            if folder in files:
+                return Rejected("conflict", f"{shown(folder)} would be both a file and a folder")
+            folder = folder.rpartition("/")[0]
+    return None
 
 
 class _Growth:
@@ -101,35 +122,36 @@ class _Growth:
 
 
 def _plan_file(
-    db: sqlite3.Connection, source: Spot, to: str, growth: _Growth, context: Context
+    db: sqlite3.Connection, source: str, name: str, to: str, growth: _Growth, context: Context
 ) -> PlannedEntry | Rejected:
     try:
         check_path(to)
     except InvalidInput as error:
         return Rejected(error.code, error.message)
-    assert source.file is not None
-    content = content_of(db, source.file, None, context)
+    file = find(db, f"{source}/{name}").file
+    assert file is not None
+    content = content_of(db, file, None, context)
     assert content is not None
     target = find(db, to)
     if rejected := check_target(db, target, None, 0) or check_retained(db, to, content.size_bytes, context):
         return rejected
     replaced = None if target.file is None else content_of(db, target.file, None, context)
     growth.add(target.chain, content.size_bytes - (replaced.size_bytes if replaced else 0))
-    return PlannedEntry(to, content, decode_headers(replaced.headers) if replaced else {})
+    return PlannedEntry(source, to, content, decode_headers(replaced.headers) if replaced else {})
 
 
 def copy(
     db: sqlite3.Connection,
     entries: list[PlannedEntry],
-    headers: dict[str, str],
+    headers: dict[str, dict[str, str]],
     author: str,
     context: Context,
 ) -> None:
-    """Write the planned entries. Each file keeps its headers, and gets `headers` too."""
+    """Write the planned entries. Each file keeps its headers, and gets the `headers` of its source too."""
     for entry in entries:
         if entry.content is None:
             apply_mkdir(db, Mkdir(entry.to), context)
         else:
-            merged = encode_headers(decode_headers(entry.content.headers) | headers)
+            merged = encode_headers(decode_headers(entry.content.headers) | headers[entry.source])
             write_copy(db, find(db, entry.to), entry.content._replace(headers=merged), author, context)
         context.revision += 1

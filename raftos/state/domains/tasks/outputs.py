@@ -2,12 +2,14 @@
 
 So the folder has all outputs of a successful attempt, and none of another, and the job itself needs no access
 to it. Each copy names its task in a header, by which the next task of the same run recognizes a clash.
+A group (`together`) succeeds or restarts as a whole, so the last success in it stores the outputs of all.
 """
 
 from __future__ import annotations
 
 import sqlite3
 from collections.abc import Collection, Iterable
+from typing import NamedTuple
 from zlib import crc32
 
 import msgspec
@@ -20,6 +22,7 @@ from raftos.state.domains.access.grants import missing_grant
 from raftos.state.domains.files import tree_copy
 from raftos.state.domains.tasks.causes import LAUNCHER_FAILED, NOT_STORED
 from raftos.state.domains.tasks.lifecycle import StoredSubmission, decode_kept
+from raftos.state.domains.tasks.output_types import WRITER_HEADER, Writer, writer_in
 from raftos.state.domains.tasks.owners import grants_for_results
 from raftos.state.domains.tasks.spec import (
     MAX_OUTPUT_ENTRIES,
@@ -27,40 +30,34 @@ from raftos.state.domains.tasks.spec import (
     NUMBER_BITS,
     REUSED_JOBS_VARIABLE,
     RUNNING,
+    SUCCEEDED,
     Spec,
     name_of,
+    rank_of,
 )
 from raftos.state.domains.tasks.types import Ending
 from raftos.state.limits import shown
 
-WRITER_HEADER = "task"
 _SHOWN_ITEM_CHARACTERS = 100
 """Two items and a path must fit into a reason."""
 
 _KEPT = "SELECT kept FROM submissions WHERE id = ?"
-_ITEM = f"SELECT item FROM tasks WHERE id = ? AND attempt = ? AND node = ? AND state = {RUNNING}"
+_ATTEMPTS = "SELECT id, attempt, state, item FROM tasks WHERE id BETWEEN ? AND ? ORDER BY id"
+_IS_CURRENT = f"SELECT 1 FROM tasks WHERE id = ? AND attempt = ? AND node = ? AND state = {RUNNING}"
 
 
-class Writer(msgspec.Struct, frozen=True, array_like=True):
-    """The task that has stored a file."""
+class _Attempt(NamedTuple):
+    """A row of `_ATTEMPTS`: a task's latest attempt."""
 
     task: int
-    item_checksum: int
-    shown_item: str
+    number: int
+    state: int
+    item: bytes | None
 
-    def clashes_with(self, later: Writer, reused_jobs: Collection[str]) -> bool:
-        """Whether both results must be kept. A rerun of an item replaces its result.
-
-        A task without an item has no input of its own, so it is never rerun while its job is reused.
-        """
-        job = self.task >> NUMBER_BITS
-        if job == later.task >> NUMBER_BITS:
-            return self.task != later.task
-        is_same_item = bool(self.shown_item) and self.item_checksum == later.item_checksum
-        return str(job) in reused_jobs and not is_same_item
-
-    def __str__(self) -> str:
-        return f"{name_of(self.task)} ({self.shown_item})" if self.shown_item else name_of(self.task)
+    @property
+    def writer(self) -> Writer:
+        item = self.item or b""
+        return Writer(self.task, crc32(item), item.decode()[-_SHOWN_ITEM_CHARACTERS:])
 
 
 def check_destination(db: sqlite3.Connection, origin: Origin | None, spec: Spec) -> Rejected | None:
@@ -79,6 +76,7 @@ def store_outputs(db: sqlite3.Connection, endings: Iterable[Ending], context: Co
     if context.level < OUTPUT_FOLDERS_SINCE:
         return []
     submissions: dict[int, StoredSubmission | None] = {}
+    succeeding = set()
     failures = []
     for ending in endings:
         number = ending.task >> NUMBER_BITS
@@ -88,7 +86,11 @@ def store_outputs(db: sqlite3.Connection, endings: Iterable[Ending], context: Co
         kept = submissions[number]
         if ending.exit_code != 0 or kept is None or kept.spec.output_to is None:
             continue
-        if rejected := _store(db, ending, kept, kept.spec.output_to, context):
+        if not db.execute(_IS_CURRENT, (ending.task, ending.attempt, ending.node)).fetchone():
+            continue  # It has been replaced, or is being stopped.
+        succeeding.add(ending.task)
+        attempts = _completed_by(db, ending.task, kept, succeeding)
+        if attempts and (rejected := _store(db, attempts, kept, kept.spec.output_to, context)):
             reason = f"{NOT_STORED}: {rejected.message}".encode()[:MAX_REASON_BYTES]
             failure = msgspec.structs.replace(
                 ending, exit_code=LAUNCHER_FAILED, reason=reason.decode(errors="ignore"), result=b""
@@ -97,39 +99,46 @@ def store_outputs(db: sqlite3.Connection, endings: Iterable[Ending], context: Co
     return failures
 
 
+def _completed_by(
+    db: sqlite3.Connection, task: int, kept: StoredSubmission, succeeding: Collection[int]
+) -> list[_Attempt]:
+    """Return the attempts whose outputs are due with a task's success: all of its group, or none yet."""
+    size = kept.together or 1
+    first = task - rank_of(task, size)
+    attempts = [_Attempt(*row) for row in db.execute(_ATTEMPTS, (first, first + size - 1))]
+    is_complete = all(each.state == SUCCEEDED or each.task in succeeding for each in attempts)
+    return attempts if is_complete else []
+
+
 def _store(
-    db: sqlite3.Connection, ending: Ending, kept: StoredSubmission, folder: str, context: Context
+    db: sqlite3.Connection, attempts: list[_Attempt], kept: StoredSubmission, folder: str, context: Context
 ) -> Rejected | None:
-    """Store one attempt's outputs, unless it has been replaced or is being stopped."""
-    row = db.execute(_ITEM, (ending.task, ending.attempt, ending.node)).fetchone()
-    if row is None:
-        return None
+    """Store the outputs of all these attempts, or of none."""
     if rejected := check_destination(db, kept.origin, kept.spec):
         return rejected
-    entries = tree_copy.plan_copy(db, _output_folder(kept.spec, ending), folder, MAX_OUTPUT_ENTRIES, context)
+    writers = {_output_folder(kept.spec, each): each.writer for each in attempts}
+    entries = tree_copy.plan_copy(db, list(writers), folder, MAX_OUTPUT_ENTRIES, context)
     if isinstance(entries, Rejected):
         return entries
-    item = row[0] or b""
     reused_jobs = set(kept.spec.env.get(REUSED_JOBS_VARIABLE, "").split(","))
-    writer = Writer(ending.task, crc32(item), item.decode()[-_SHOWN_ITEM_CHARACTERS:])
+    planned: dict[str, Writer] = {}
     for entry in entries:
-        earlier = _writer_in(entry.replaced_headers)
+        if entry.content is None:
+            continue
+        writer = writers[entry.source]
+        earlier = planned.get(entry.to) or writer_in(entry.replaced_headers)
         if earlier and earlier.clashes_with(writer, reused_jobs):
             clash = f"tasks {earlier} and {writer} both wrote {shown(entry.to)}"
             return Rejected("conflict", f"{clash}; name each task's outputs after its item")
-    headers = {WRITER_HEADER: msgspec.json.encode(writer).decode()}
+        planned[entry.to] = writer
+    headers = {
+        source: {WRITER_HEADER: msgspec.json.encode(each).decode()} for source, each in writers.items()
+    }
     tree_copy.copy(db, entries, headers, kept.owner, context)
     return None
 
 
-def _output_folder(spec: Spec, ending: Ending) -> str:
+def _output_folder(spec: Spec, attempt: _Attempt) -> str:
     """Return where the launcher stores an attempt's outputs. Repeats `launcher/layout.py`."""
     root = spec.argv[1].rsplit("/", 2)[0]
-    return f"{root}/runs/{ending.task >> NUMBER_BITS}/{name_of(ending.task)}/{ending.attempt}/output"
-
-
-def _writer_in(headers: dict[str, str]) -> Writer | None:
-    try:
-        return msgspec.json.decode(headers.get(WRITER_HEADER, ""), type=Writer)
-    except msgspec.MsgspecError:  # It is missing, or a client has set it.
-        return None
+    return f"{root}/runs/{attempt.task >> NUMBER_BITS}/{name_of(attempt.task)}/{attempt.number}/output"
