@@ -45,16 +45,23 @@ def dependency_block(packages: Sequence[str] | None) -> str:
     if packages is None:
         packages = sorted(versions.keys() - required)
         if missing := sorted(local - {_OWN}):
-            warn(f"the workers lack {', '.join(missing)}, which no index has; send them with `project`")
+            warn(
+                f"the workers lack {', '.join(missing)}, which you did not install from an index; "
+                "send them with `project`, or name them in `packages` to get the index's version"
+            )
     if _OWN in packages:
         own = [each for each in metadata.requires(_OWN) or () if "extra ==" not in each]
         packages = [*own, *{*packages} - {_OWN}]
+    # The index's package of that name has other code. A marker that never holds removes the requirement.
+    omitted = local - {_OWN, *_NEEDED, *map(_name_of, packages)}
+    overrides = [f"{name}; sys_platform == 'never'" for name in sorted(omitted)]
     version = f"{sys.version_info.major}.{sys.version_info.minor}"
     lines = (
         "/// script",
         f'requires-python = "=={version}.*"',
         f"dependencies = {json.dumps(sorted({*_NEEDED, *packages, *_COMPARED.intersection(versions)}))}",
         f"tool.uv.constraint-dependencies = {json.dumps(sorted(map('=='.join, versions.items())))}",
+        f"tool.uv.override-dependencies = {json.dumps(overrides)}",
         "///",
     )
     return "".join(f"# {line}\n" for line in lines)
