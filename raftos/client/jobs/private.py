@@ -15,6 +15,10 @@ _PRIVATE = re.compile(r"(?:.*?/)??(\.git|\.env(?:[-._~](?!(?:example|sample|temp
 MAX_NAMED = 4
 
 
+def is_private(name: str) -> bool:
+    return _PRIVATE.match(name) is not None
+
+
 def reject_private(names: Iterable[str], named: Collection[PurePosixPath]) -> None:
     """Raise InvalidInput if a private file is among a job's `names`, and no input in `named` selects it.
 

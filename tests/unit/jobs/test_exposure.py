@@ -119,15 +119,13 @@ def test_slurm_array_must_become_an_array(line):
 
 
 @pytest.mark.skipif(not shutil.which("git"), reason="needs git")
-def test_project_outside_git_names_the_ignored_files_that_the_job_lacks(caplog):
+def test_project_outside_git_needs_its_ignored_files_named(caplog):
     write({"job.sh": "", "data/a.csv": "", "data/b.csv": "", "a.log": "", ".gitignore": "data\n*.log\n"})
-    Package("job.sh", project=".")
-    assert "3 files that .gitignore names, such as a.log" in caplog.text
-    caplog.clear()
-    Package("job.sh", project=".", inputs=["data"])
-    assert "a.log, which .gitignore names" in caplog.text
-    caplog.clear()
-    Package("job.sh", project=".", inputs=["data"], exclude=["*.log"])
+    with pytest.raises(InvalidInput, match=r"a\.log, data/a"):
+        Package("job.sh", project=".")
+    with pytest.raises(InvalidInput, match=r"names a\.log;"):
+        Package("job.sh", project=".", inputs=["data"])
+    assert "data/a.csv" in Package("job.sh", project=".", inputs=["data"], exclude=["*.log"]).sources
     subprocess.run(["git", "init", "-q"], check=True)
     Package("job.sh", project=".")
     assert not caplog.text
