@@ -51,6 +51,11 @@ _PLACEMENT = frozenset({
 })  # fmt: skip
 """Arguments that can change without affecting what a successful task returned."""
 
+_CREDENTIAL_NAME = re.compile(
+    r"(PASSWORD|PASSWD|SECRET|TOKEN|(API|ACCESS|PRIVATE|SECRET)_?KEY)\Z", re.IGNORECASE
+)
+_URL_WITH_PASSWORD = re.compile(r"://[^/:@\s]*:[^/@\s]+@")
+
 
 class Step(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A `[steps.NAME]` table; docs/reference/flows.md describes the keys."""
@@ -232,10 +237,21 @@ def _read_step(table: dict[str, Any]) -> Step:
         raise InvalidInput("`cpu` must be at least 0.001")
     resources = dict(values.pop("resource", ()))  # In a flow, these override `cpu`, `memory` and `gpu`.
     options = to_arguments({_OPTIONS[name]: value for name, value in values.items()})
+    _reject_credentials(options.get("env", {}))
     options["needs"] = {
         name: amount for name, amount in (options.get("needs", {}) | resources).items() if amount
     }
     return msgspec.convert({**fields, "job": job, "options": {**options, "quote": "always"}}, Step)
+
+
+def _reject_credentials(env: dict[str, str]) -> None:
+    """Raise InvalidInput for an evident credential. Unlike a task's variables, a step's are staged."""
+    for name, value in env.items():
+        if (value and _CREDENTIAL_NAME.search(name)) or _URL_WITH_PASSWORD.search(value):
+            raise InvalidInput(
+                f"{name} looks like a credential, and other users may read `env`; store it with "
+                "`raftos secret set` and name it in `secrets`, or set it in the command if it is public"
+            )
 
 
 def _read_field(name: str, key: str, value: Any) -> object:

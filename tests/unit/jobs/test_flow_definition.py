@@ -111,3 +111,20 @@ def test_step_has_an_output_limit():
 def test_bad_flow_names_its_cause(text, cause):
     with pytest.raises(InvalidInput, match=cause):
         plan(text)
+
+
+@pytest.mark.parametrize(
+    "variable",
+    ['PGPASSWORD = "x"', 'hf_token = "x"', 'AWS_SECRET_ACCESS_KEY = "x"', 'DB = "postgres://ann:x@db/shop"'],
+)
+def test_credential_in_env_is_rejected(variable):
+    with pytest.raises(InvalidInput, match="`secrets`"):
+        plan(f"{A}env = {{ {variable} }}")
+
+
+@pytest.mark.parametrize(
+    "variable",
+    ["MAX_TOKENS = 9", 'PASSWORD_FILE = "p"', 'SORT_KEY = "a"', 'HF_TOKEN = ""', 'DB = "pg://ann@db:1/a@b"'],
+)
+def test_ordinary_variable_is_accepted(variable):
+    assert plan(f"{A}env = {{ {variable} }}")[0].arguments["env"]
