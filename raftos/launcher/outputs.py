@@ -61,13 +61,15 @@ def store_tree(api: Api, directory: Path, folder: str, *, follow_links: bool) ->
         )
 
 
-def warn_about_leftovers(work: Path, before: Listing) -> None:
+def check_leftovers(work: Path, before: Listing, *, needs_outputs: bool) -> None:
+    """Warn of new files in the working directory. With `needs_outputs`, raise JobError instead."""
     names = [name for name, stamp in listing_of(work).items() if stamp and stamp != before.get(name)]
     if names := [repr(name) for name in names if not _CACHE.search(name)]:
-        sys.stderr.write(
-            f"{layout.PROGRAM}: warning: files in the working directory are not kept: "
-            f"{_some(names, ', ')}; write results to $RAFTOS_OUTPUT\n"
-        )
+        listed = _some(names, ", ")
+        text = f"files in the working directory are not kept: {listed}; write results to $RAFTOS_OUTPUT"
+        if needs_outputs:
+            raise JobError(f"--output-to gets nothing, and {text}, or delete them")
+        sys.stderr.write(f"{layout.PROGRAM}: warning: {text}\n")
 
 
 def _some(texts: list[str], separator: str) -> str:

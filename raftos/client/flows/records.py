@@ -48,6 +48,8 @@ class PlannedStep(msgspec.Struct, frozen=True, omit_defaults=True):
     """It is a trigger's script, which gets no more access than any other job."""
     passed_variables: tuple[str, ...] = ()
     """The variables whose values only the trigger's task has, because other users may read a manifest."""
+    trigger_task: str | None = None
+    """The trigger's task that has the step's events or alarms, for the same reason."""
 
 
 class Manifest(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -5,12 +5,18 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 
+from raftos.client.core import Core
 from raftos.client.flows.records import DriverSecrets, Manifest, PlannedStep, StepRecord
 from raftos.client.flows.status import StatusReader
+from raftos.client.jobs.stored_files import path_of
+from raftos.client.jobs.stored_outputs import output_names, with_lost_outputs
 
 
 class EarlierRun:
-    def __init__(self, reader: StatusReader, manifest: Manifest, unchanged_secrets: set[str]) -> None:
+    def __init__(
+        self, core: Core, reader: StatusReader, manifest: Manifest, unchanged_secrets: set[str]
+    ) -> None:
+        self._core = core
         self._reader = reader
         self._unchanged_secrets = unchanged_secrets
         self._steps = {
@@ -31,7 +37,11 @@ class EarlierRun:
             if before.task or await run.tasks_of(before) != await self._tasks_of(before.name):
                 return []
         tasks = await self._reader.tasks_of(old)
-        accepted = await self._reader.accepted_attempts(old)
+        attempts = await self._reader.accepted_attempts(old)
+        accepted = set(attempts)
+        if folder := planned.arguments.get("output_to"):
+            names = await output_names(self._core, attempts)
+            accepted -= await with_lost_outputs(self._core, names, path_of(folder))
         if not items or "together" in planned.arguments:  # Tasks that differ by their index belong together.
             is_same = planned.item_digests == old_plan.item_digests and len(accepted) == len(tasks)
             return [*tasks] if is_same else []

@@ -12,16 +12,20 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from raftos.client.core import Core
 from raftos.client.files import AsyncFiles
 from raftos.client.jobs.stored_inputs import FixedJob, add_content, versions_in, with_manifest
+from raftos.client.jobs.stored_outputs import output_names, with_lost_outputs
 from raftos.client.jobs.submission import with_reused_jobs
 from raftos.client.tasks import AsyncTasks
 from raftos.client.tasks.output import ENDED
 from raftos.common.textinput import warn
+from raftos.common.wording import first_names
 from raftos.errors import Conflict, InvalidInput, NotFound
 from raftos.launcher import layout
 from raftos.state.domains.tasks.types import MAX_COMMAND_CHARACTERS, TaskDetail
 
+_MAX_NAMED = 3
 _IDLE_ARGUMENTS = ("name", "key", "after", "priority", "access", "lost_after_s")
 """The options that still apply if every item is reused."""
 
@@ -44,6 +48,8 @@ class Reused(msgspec.Struct, frozen=True):
     inputs: Inputs
     is_complete: bool
     """Whether all are reused. The job is then one task that does nothing."""
+    outputs: dict[str, list[str]] = {}
+    """What each task has stored in `inputs.output_to`. The task's own folder expires before that one."""
 
 
 class Remainder(NamedTuple):
@@ -64,6 +70,7 @@ class StoredJob:
             raise InvalidInput(f"task {shown.id} is not a job of `raftos run`")
         self._files = files
         self._folder, _, self._sha256 = command.manifest.rpartition("/")
+        self.root = command.root
         self.shown = shown
 
     async def reused(self) -> Reused | None:
@@ -110,6 +117,7 @@ async def find_job(tasks: AsyncTasks, text: str, owner: str) -> TaskDetail:
 
 
 async def remainder(
+    core: Core,
     tasks: AsyncTasks,
     earlier: StoredJob,
     job: FixedJob,
@@ -122,7 +130,7 @@ async def remainder(
     if not (items or count) or job.arguments.get("together", 1) > 1:
         raise InvalidInput("--reuse needs independent tasks, from --each, --each-file or --count")
     record = await earlier.reused()
-    done = await _succeeded(tasks, earlier.shown, record, count)
+    done, attempts = await _succeeded(tasks, earlier, record, count)
     old = record.inputs if record else await earlier.inputs()
     new = _inputs_of(job.manifest, local_own, job.shared, job.own)
     changed = _changed_shared(old, new)
@@ -134,12 +142,18 @@ async def remainder(
         done = {}
     keys = items or [str(at) for at in range(count or 0)]
     reused = {key: done[key] for key in keys if key in done and old.by_item.get(key) == new.by_item.get(key)}
+    outputs: dict[str, list[str]] = {}
+    if reused and new.output_to:
+        known = (record.outputs if record else {}) | await output_names(core, attempts)
+        outputs = {task: known.get(task, []) for task in reused.values()}
+        outputs = await _still_stored(core, outputs, new.output_to, has_items=bool(items))
+        reused = {key: task for key, task in reused.items() if task in outputs}
     changed = [name for name in _changed(old.local, new.local) if name != script]
     if reused and changed:
         warn(f"the reused tasks ran with an earlier {changed[0]!r}; to run them with this one, omit --reuse")
     left = [key for key in keys if key not in reused]
     contents: dict[str, bytes] = {}
-    sha256 = add_content(contents, Reused(reused, count, new, is_complete=not left))
+    sha256 = add_content(contents, Reused(reused, count, new, is_complete=not left, outputs=outputs))
     if not left:
         return Remainder(_idle_job(job.arguments, sha256, contents), contents, len(keys), is_empty=True)
     env = {layout.REUSED_VARIABLE: add_content(contents, [reused.get(key) for key in keys])}
@@ -150,10 +164,29 @@ async def remainder(
     return Remainder(arguments, contents, len(keys) - len(left), is_empty=False)
 
 
+async def _still_stored(
+    core: Core, outputs: dict[str, list[str]], folder: str, *, has_items: bool
+) -> dict[str, list[str]]:
+    """Return the part of `outputs` whose tasks need not run again to complete the folder."""
+    lost = await with_lost_outputs(core, outputs, folder)
+    if not lost:
+        return outputs
+    cause = f"{folder} no longer has all outputs of task {first_names(sorted(lost), _MAX_NAMED)}"
+    if not has_items:  # Only an item shows that a rerun may replace what is left of its outputs.
+        warn(f"{cause}, so all tasks run")
+        return {}
+    warn(f"{cause}, which will run again")
+    return {task: names for task, names in outputs.items() if task not in lost}
+
+
 async def _succeeded(
-    tasks: AsyncTasks, earlier: TaskDetail, record: Reused | None, count: int | None
-) -> dict[str, str]:
-    """Return the tasks that have succeeded in a job or that it has reused, by item or index."""
+    tasks: AsyncTasks, job: StoredJob, record: Reused | None, count: int | None
+) -> tuple[dict[str, str], dict[str, str]]:
+    """Return the tasks that have succeeded in a job or that it has reused, by item or index.
+
+    Also returns the folder of each accepted attempt of its own, by task.
+    """
+    earlier = job.shown
     if earlier.state not in ENDED:
         raise Conflict(f"job {earlier.id} has not ended; wait for it or cancel it, and then reuse it")
     done = dict(record.tasks) if record else {}
@@ -169,13 +202,15 @@ async def _succeeded(
     items |= {task.id: task.item for task in await tasks.show_many(shortened)}
     indexes = [str(at) for at in range(count or 0) if str(at) not in done]
     unsuccessful = set()
+    attempts = {}
     for task in listed:
         key = indexes[int(task.id.partition(".")[2] or 1) - 1] if count else items[task.id] or ""
         if task.state == "succeeded":
             done[key] = task.id
+            attempts[task.id] = f"{layout.task_folder(job.root, task.id)}/{task.attempt}"
         else:
             unsuccessful.add(key)  # An item can be listed twice.
-    return {key: task for key, task in done.items() if key not in unsuccessful}
+    return {key: task for key, task in done.items() if key not in unsuccessful}, attempts
 
 
 def _inputs_of(

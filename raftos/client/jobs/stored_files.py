@@ -51,7 +51,7 @@ async def files_at(core: Core, path: str, excludes: Excludes) -> StoredTable:
     except Conflict:  # It is a folder, and the caller may read all of it.
         pass
     table: StoredTable = {top: (path, 0, "", False)}
-    for found in await _walk(core, path, deep=True):
+    for found in await walk(core, path, deep=True):
         name = f"{top}/{found.name}"
         if _is_excluded(name, excludes):
             continue
@@ -87,7 +87,7 @@ async def files_matching(core: Core, pattern: str, excludes: Excludes) -> Stored
 
 async def _entries(core: Core, folder: str) -> list[_Entry]:
     try:
-        listed = await _walk(core, folder, deep=False)
+        listed = await walk(core, folder, deep=False)
     except NotFound:  # A folder can vanish with its last file.
         return []
     return [
@@ -96,7 +96,8 @@ async def _entries(core: Core, folder: str) -> list[_Entry]:
     ]
 
 
-async def _walk(core: Core, folder: str, *, deep: bool) -> list[files.Found]:
+async def walk(core: Core, folder: str, *, deep: bool) -> list[files.Found]:
+    """List a folder's entries with their headers. Raises NotFound."""
     listed: list[files.Found] = []
     while True:
         after = listed[-1].name if listed else ""

@@ -8,10 +8,12 @@ import pytest
 from click.testing import CliRunner
 
 from raftos.errors import Conflict, Denied, InvalidInput
+from raftos.launcher.layout import NOT_KEPT
 from raftos_cli.main import root
 from tests.cluster.harness.agents import client_of_token, needs_root
 from tests.cluster.harness.team import team_cluster
 from tests.trees import write
+from tests.waiting import wait_until
 
 pytestmark = [needs_root, pytest.mark.nightly, pytest.mark.timeout(240)]
 
@@ -285,3 +287,85 @@ def test_trigger_passes_variables_without_staging_their_values(ann, home, tmp_pa
     staged = [path for path in (tmp_path / "jobs").rglob("*") if path.is_file() and path.name != "seen"]
     assert staged
     assert not [path for path in staged if b"private value" in path.read_bytes()]
+
+
+TWO_COPIES = "cp $1 $RAFTOS_OUTPUT; cp $1 $RAFTOS_OUTPUT/${1##*/}.bak"
+
+
+def test_reuse_restores_missing_outputs(ann, home):
+    store(ann, home, {"in/a": "a", "in/b": "b", "in/c": "c"})
+    write({"job.sh": TWO_COPIES})
+    options = {"each_file": f"{home}/in/*", "output_to": f"{home}/out"}
+    first = ann.jobs.run("job.sh", ["{}"], **options)
+    idle = ann.jobs.run("job.sh", ["{}"], reuse=first.id, **options)
+    ann.files.rm(f"/.jobs/ann/runs/{first.id}", recursive=True)  # As after a week.
+    ann.files.rm(f"{home}/out/a.bak")
+    store(ann, home, {"out/b": "edited"})
+    third = ann.jobs.submit("job.sh", ["{}"], reuse=idle.id, **options)
+    assert results(ann, third.id) == {"a": None}
+    assert ann.files.cat(f"{home}/out/a.bak") == b"a"
+    assert ann.files.cat(f"{home}/out/b") == b"edited"
+    ann.files.rm(f"{home}/out", recursive=True)
+    assert not ann.jobs.submit("job.sh", ["{}"], reuse=third.id, **options).reused
+
+
+def test_reuse_replaces_the_output_of_another_input(ann, home):
+    options = {"each_file": f"{home}/in/*", "output_to": home}
+    store(ann, home, {"in/a": "one"})
+    first = ann.jobs.run("picky.sh", ["{}"], **options)
+    for text in ("two", "one"):
+        store(ann, home, {"in/a": text})
+        ann.jobs.run("picky.sh", ["{}"], reuse=first.id, **options)
+        assert ann.files.cat(f"{home}/a") == text.encode()
+
+
+def test_reuse_of_a_count_restores_missing_outputs(ann, home):
+    write({"job.sh": "cd $RAFTOS_OUTPUT; touch a$RAFTOS_TASK_INDEX b$RAFTOS_TASK_INDEX"})
+    first = ann.jobs.run("job.sh", count=2, output_to=home)
+    ann.files.rm(f"{home}/a1")
+    assert ann.jobs.run("job.sh", count=2, output_to=home, reuse=first.id).state == "succeeded"
+    assert [entry.name for entry in ann.files.ls(home)] == ["a0", "a1", "b0", "b1"]
+
+
+def test_reuse_of_a_flow_restores_missing_outputs(ann, home):
+    store(ann, home, {"in/a": "a", "in/b": "b"})
+    step = f'script = "job.sh"\nargs = ["{{}}"]\neach-file = "{home}/in/*"\noutput-to = "{home}/out"'
+    write({"job.sh": TWO_COPIES, "flow.toml": f"[steps.each]\n{step}"})
+    first = ann.flows.wait(ann.flows.submit("flow.toml").id)
+    ann.files.rm(f"{home}/out/b")
+    second = ann.flows.wait(ann.flows.submit("flow.toml", reuse=first.id).id)
+    assert ann.files.cat(f"{home}/out/b") == b"b"
+    assert results(ann, second.steps[0].task) == {"b": None}
+
+
+def test_task_fails_if_its_only_results_are_in_its_working_directory(ann, home):
+    write({"job.sh": 'for name in $1; do eval touch "$name"; done'})
+    items = ["result", "", "scratch $RAFTOS_OUTPUT/kept"]
+    found = results(ann, ann.jobs.submit("job.sh", ["{}"], items=items, output_to=home).id)
+    assert "'result'" in found.pop("result")
+    assert found == {"": None, "kept": None}
+
+
+def test_undeclared_checkpoint_is_reported_by_commands_that_show_no_log(ann, cli):
+    write({"flow.toml": '[steps.a]\ncommand = "touch $RAFTOS_CHECKPOINT/state"'})
+    ran = cli("flow", "run", "flow.toml", "-o", "json")
+    assert NOT_KEPT in ran.stderr
+    assert NOT_KEPT in cli("task", "wait", json.loads(ran.stdout)["steps"][0]["task"]).stderr
+
+
+def test_steps_get_a_triggers_events_without_staging_them(ann, home, tmp_path):
+    first = '[steps.a]\ncommand = "[ $RAFTOS_TASK_ATTEMPT = 2 ]"'
+    second = '[steps.b]\nafter = ["a"]\ncommand = "printenv RAFTOS_TRIGGER_DATA > $RAFTOS_RESULT"'
+    write({"flow.toml": f"{first}\n{second}"})
+    ann.triggers.apply("nightly", flow="flow.toml", event="files.written", prefix=f"{home}/")
+    known = {run.id for run in ann.flows.list()}
+    store(ann, home, {"private name": ""})
+    [run] = wait_until("the flow starts", lambda: {run.id for run in ann.flows.list()} - known, 60)
+    wait_until("the flow fails", lambda: ann.flows.show(run).steps[1].state == "skipped", 60)
+    ann.triggers.pause("nightly")
+    assert "RAFTOS_TRIGGER_DATA" in ann.tasks.show(ann.flows.show(run).steps[0].task).env
+    retried = ann.flows.wait(ann.flows.retry(run).id)
+    assert retried.steps[1].result["events"][0]["path"] == f"{home}/private name"
+    ann.triggers.remove("nightly")
+    ann.files.get_tree("/.jobs/ann/staged", tmp_path / "staged")
+    assert not [path for path in (tmp_path / "staged").iterdir() if b"private name" in path.read_bytes()]

@@ -1,4 +1,4 @@
-"""The queries that list tasks and submissions, and their responses."""
+"""The queries that list tasks and submissions or return their options, and their responses."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import msgspec
 
 from raftos.levels import TASK_OUTPUT_SINCE
 from raftos.state.command import MAX_ROWS, Query, described
-from raftos.state.domains.tasks.spec import MAX_TEXT_BYTES, Id, check_id
+from raftos.state.domains.tasks.spec import MAX_TEXT_BYTES, Id, Spec, check_id
 from raftos.state.features import since
 from raftos.state.limits import check_number, check_text
 
@@ -144,3 +144,30 @@ class SubmissionPage(msgspec.Struct, frozen=True):
 
     items: list[SubmissionRow]
     cursor: str | None
+
+
+class GetDefinition(Query, frozen=True, tag="tasks.definition"):
+    """The options that a task or array was submitted with. `not_found` when there is none."""
+
+    id: Id
+
+    def validate(self) -> None:
+        check_id(self.id)
+
+
+class TaskDefinition(msgspec.Struct, frozen=True):
+    """Options for `tasks.submit`.
+
+    Environment values may be secrets, so `env` lists only their names. `spec.env` has those that are empty or
+    that raftos has set, and for one task of an array, its index.
+    """
+
+    spec: Spec
+    env: list[str]
+    count: Annotated[int | None, described("The number of tasks; null for a single task.")]
+    items: Annotated[list[str], described("The items of the first 1,000 tasks.")]
+    priority: int
+    parallel: int | None
+    together: int | None
+    after: tuple[str, ...]
+    name: str | msgspec.UnsetType = msgspec.UNSET
