@@ -46,6 +46,8 @@ SIGNING_VARIABLES = (
     "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_TOKEN", "AWS_REGION",
     "AWS_DEFAULT_REGION",
 )  # fmt: skip
+END_MARKER = "zz-end"
+"""Sorts after every reader's label, which starts with a backup's id or `all`."""
 PUT_ATTEMPTS = 4
 """obstore retries server errors, but not the 400 with which S3 ends a stalled upload."""
 
@@ -207,6 +209,21 @@ class S3Target:
             self._store.delete(name)
 
     def markers(self, kind: str) -> dict[str, object]:
+        if kind < CONFIG:
+            return self._stamps(kind)
+        # No object follows this folder, so a temporary one marks its end. The caller holds the lock.
+        self.mark(kind, END_MARKER)
+        try:
+            stamps = self._stamps(kind)
+        finally:
+            with suppress(TargetError):  # One that remains is no lease, and is used again.
+                self.unmark(kind, END_MARKER)
+        if END_MARKER not in stamps:
+            raise self._false_listing()
+        del stamps[END_MARKER]
+        return stamps
+
+    def _stamps(self, kind: str) -> dict[str, object]:
         return {each["path"].removeprefix(f"{kind}/"): each["e_tag"] for each in self._list(kind)}
 
     @contextmanager

@@ -229,3 +229,14 @@ def test_root_listing_cannot_hide_the_configuration(server):
     server.html = "for listings"
     with pytest.raises(TargetError, match="not an S3 listing"):
         S3Target("s3://bucket/main").entries()
+
+
+def test_html_for_a_later_page_hides_no_reader(server):
+    """A prune would otherwise delete a backup that is being restored."""
+    target = opened_target(server)
+    before = set(server.objects)
+    assert set(target.markers("readers")) == set("012")
+    server.is_intercepted = lambda query: query.get("start-after") == "main/readers/0"
+    with pytest.raises(TargetError, match="not an S3 listing"):
+        target.markers("readers")
+    assert set(server.objects) == before
