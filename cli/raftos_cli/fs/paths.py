@@ -140,8 +140,10 @@ def outermost(paths: Sequence[str]) -> list[str]:
 
 def _exists(client: Client, path: str, with_deleted: bool, stale: bool) -> bool:
     """Return whether a remote path exists, or with `with_deleted`, is still retained."""
+    # A pattern that starts above a grant is no granted path, but its matches can be.
+    unseen = (Denied,) if has_wildcard(path) else ()
     for lookup in (client.files.status, client.files.log) if with_deleted else (client.files.status,):
-        with suppress(NotFound, InvalidInput):
+        with suppress(NotFound, InvalidInput, *unseen):
             # The version history lookup raises Conflict for a deleted folder, which counts as existing.
             with suppress(Conflict):
                 lookup(path, stale=stale)

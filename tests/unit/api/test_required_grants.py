@@ -334,11 +334,13 @@ def test_every_request_with_a_rule_has_a_case(db, monkeypatch):
     assert {name for name, request in table.REQUESTS.items() if any(request.rule)} - sent == set()
 
 
-def test_paths_above_a_grant_reveal_no_totals_or_files(db):
+def test_paths_above_a_grant_reveal_only_granted_files(db):
     who = user("files:/top/a files:/top/b/file/below")
     above, inside = (send(db, who, files.Stat(path)) for path in ("/top", "/top/a"))
-    assert above.files == 0
-    assert above.size_bytes == 0
+    assert above.files == 1
+    assert above.size_bytes == files.CHUNK_BYTES
+    assert send(db, who, files.Stat("/top/b")).files == 0
+    assert [each.size_bytes for each in send(db, who, files.List("/")).items] == [files.CHUNK_BYTES]
     assert inside.files == 1
     assert inside.size_bytes == files.CHUNK_BYTES
     assert not passes(send, db, who, files.Stat("/top/b/file"))

@@ -153,3 +153,20 @@ def test_du_lists_folders_down_to_a_depth(raftos, stored, arguments, expected):
     items = json.loads(raftos("fs", "du", *arguments, "-o", "json").stdout)["items"]
     assert {each["path"]: each["size_bytes"] for each in items} == expected
     assert len(raftos("fs", "du", *arguments).stdout.splitlines()) == len(expected) + 1
+
+
+def test_restricted_user_gets_sizes_and_matches_above_a_grant(raftos, monkeypatch):
+    with Client() as admin:
+        admin.files.put_many(
+            [(f"/top/{name}.txt", b"12") for name in ("a/mine/x", "a/secret", "b", "c/secret")]
+        )
+        admin.access.set_policy("own", read=["files:/top/a/mine", "files:/top/b.txt", "files:/top/missing"])
+        monkeypatch.setenv("RAFTOS_TOKEN", admin.access.create_token("user", policies=["own"]).token)
+    assert raftos("fs", "du", "/top").stdout == "4 bytes in 2 files\n"
+    assert raftos("fs", "ls", "/top/**/*.txt", "-o", "name").stdout.split() == [
+        "/top/a/mine/x.txt",
+        "/top/b.txt",
+    ]
+    assert raftos("fs", "cat", "/*/*/mine/*").stdout == "12"
+    assert raftos("fs", "ls", "/top/*/secret.txt").exit_code == 3
+    assert raftos("fs", "ls", "/top/c/*").exit_code == 6
