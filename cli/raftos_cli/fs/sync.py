@@ -117,7 +117,7 @@ def sync(
         "update": update,
         "max_delete": max_delete,
     }
-    logging.getLogger("raftos.client.files.dir_sync").handlers = [_Retries(run)]
+    logging.getLogger("raftos.client.files.dir_sync").handlers = [_Reports(run)]
     summary = partial(_summary, down=down, both=both, dry_run=dry_run)
     if watch:
         with run.client() as client:
@@ -126,11 +126,9 @@ def sync(
                 for problem in _problems(done):
                     run.report(problem)
         return
-    with run.client() as client:
-        with progress_bar() as progress:
-            done = client.files.sync(local, remote(folder), progress=progress, dry_run=dry_run, **options)
-        # Closing the client can take a while, and no later sync reports these conflicts.
-        _report(run, done, partial(summary, done))
+    with run.client() as client, progress_bar() as progress:
+        done = client.files.sync(local, remote(folder), progress=progress, dry_run=dry_run, **options)
+    _report(run, done, partial(summary, done))
 
 
 def _report(run: Invocation, done: Synced, summary: Callable[[], str]) -> None:
@@ -140,17 +138,27 @@ def _report(run: Invocation, done: Synced, summary: Callable[[], str]) -> None:
     for path in done.vanished:
         run.output.warn(f"{path!r} vanished during the sync")
     fail_with(run, _problems(done))
+    if done.conflicts:
+        raise click.exceptions.Exit(1)
 
 
-class _Retries(logging.Handler):
-    """Prints the failures that a watch retries. The sync's warnings are in its results too."""
+class _Reports(logging.Handler):
+    """Prints the failures that a watch retries, and conflicts, which the sync forgets before it returns.
+
+    The sync's other warnings are printed from its results.
+    """
 
     def __init__(self, run: Invocation) -> None:
-        super().__init__(logging.ERROR)
+        super().__init__(logging.WARNING)
         self._run = run
 
     def emit(self, record: logging.LogRecord) -> None:
-        self._run.output.warn(record.getMessage())
+        conflict = getattr(record, "conflict", None)
+        if conflict is not None:
+            text = f"both sides changed {conflict.path!r}; the local version goes to {conflict.copy!r}"
+            self._run.report(RaftosError(text))
+        elif record.levelno >= logging.ERROR:
+            self._run.output.warn(record.getMessage())
 
 
 def _read_patterns(files: tuple[str, ...]) -> list[str]:
@@ -162,10 +170,6 @@ def _read_patterns(files: tuple[str, ...]) -> list[str]:
 
 def _problems(done: Synced) -> list[RaftosError]:
     errors = [skip_error(each.path, each.reason) for each in done.skipped]
-    errors += [
-        RaftosError(f"both sides changed {each.path!r}; the local version goes to {each.copy!r}")
-        for each in done.conflicts
-    ]
     if done.over_limit:
         skipped = counted(done.over_limit, "deletion")
         errors.append(RaftosError(f"--max-delete skipped {skipped}; check the source, or raise the limit"))

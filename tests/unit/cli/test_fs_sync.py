@@ -3,10 +3,13 @@
 import os
 import re
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
 
+from raftos.client.files.dir_sync.engine import Sync
+from raftos.errors import RaftosError
 from tests.trees import read, write
 
 pytestmark = pytest.mark.usefixtures("file_cluster")
@@ -150,3 +153,93 @@ def test_conflict_does_not_move_excluded_files_to_a_name_that_is_uploaded(sync, 
         assert "bob/sub" in sync("--both --exclude /sub/secret bob /proj", 1).stderr
     assert not raftos("fs", "find", "/proj", "--name", "secret").stdout
     assert read("bob/sub") == {"secret": "secret", "c": "by bob"}
+
+
+@pytest.mark.parametrize("left", [{"stray": "stray"}, {"plan.md": "stray"}, FILES | {"plan.md": "older"}])
+@pytest.mark.parametrize("name", ["ann", "bob"])
+def test_replaced_directory_deletes_and_replaces_nothing(sync, name, left):
+    shutil.rmtree(name)  # Its successor may get the same inode number.
+    write({f"{name}/{path}": text for path, text in left.items()})
+    for _ in range(2):
+        assert "--force" in sync(f"--both {name} /proj", 2).stderr
+    assert read(name) == left
+    sync("--down /proj copy")
+    assert read("copy") == FILES
+    sync(f"--both --force {name} /proj", int("plan.md" in left))
+    Path(name, "budget.md").unlink()
+    assert "1 deleted" in sync(f"--both {name} /proj").stdout
+
+
+@pytest.mark.parametrize("removal", ["rm -r /proj", "mv /proj /old"])
+@pytest.mark.parametrize("name", ["ann", "bob"])
+def test_replaced_folder_deletes_nothing(sync, raftos, name, removal):
+    raftos("fs", *removal.split())
+    write({"cy/stray": "stray"})
+    sync("--both cy /proj")
+    assert "'/proj' has been replaced" in sync(f"--both {name} /proj", 2).stderr
+    sync(f"--both --force {name} /proj")
+    assert read(name) == FILES | {"stray": "stray"}
+
+
+def test_directory_that_has_moved_to_another_disk_is_accepted(sync):
+    Path("ann").rename("old")
+    shutil.copytree("old", "ann")
+    sync("--both ann /proj")
+    Path("ann/plan.md").unlink()
+    assert "1 deleted" in sync("--both ann /proj").stdout
+
+
+def test_upload_of_a_rebuilt_directory_deletes(sync):
+    shutil.rmtree("ann")
+    write({"ann/new": "new"})
+    assert "3 deleted" in sync("--delete ann /proj").stdout
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("point", ["work", "work/site", "work/site/disk"])
+@pytest.mark.parametrize(("option", "override"), [("--both", "--force"), ("--delete", "--max-delete 9")])
+def test_unmounted_disk_deletes_nothing(sync, raftos, point, option, override):
+    write({"work/site/disk/stray": "stray"})
+    subprocess.run(["mount", "-t", "tmpfs", "disk", point], check=True)
+    try:
+        write({"work/site/disk/data": "data", "work/site/top": "top"})
+        sync(f"{option} work/site /site")
+    finally:
+        subprocess.run(["umount", point], check=True)
+    if option == "--delete":
+        sync("work/site /site")
+    assert "is mounted" in sync(f"{option} work/site /site", 2).stderr
+    assert raftos("fs", "cat", "/site/disk/data").stdout == "data"
+    sync(f"{option} {override} work/site /site")
+    Path("work/site/disk/stray").rename("work/site/disk/kept")
+    assert "1 deleted" in sync(f"{option} work/site /site").stdout
+
+
+@pytest.mark.parametrize("side", ["local", "stored"])
+@pytest.mark.parametrize("is_excluded", [False, True])
+def test_deletion_that_a_sync_did_not_carry_stays_on_its_side(sync, raftos, side, is_excluded):
+    """The user has freed space, and later shares the whole folder."""
+    shutil.rmtree("ann/sub") if side == "local" else raftos("fs", "rm", "-r", "/proj/sub")
+    one_way = "ann /proj" if side == "local" else "--down /proj ann"
+    sync("--both --exclude sub ann /proj" if is_excluded else one_way)
+    settle(sync)
+    assert read("ann") == read("bob") == FILES
+
+
+@pytest.mark.parametrize("command", ["ann /proj", "--down /proj bob"])
+def test_later_one_way_sync_can_still_delete(sync, command):
+    Path("ann/plan.md").unlink()
+    if "--down" in command:
+        sync("--delete ann /proj")
+    sync(command)
+    assert "1 deleted" in sync(f"--delete {command}").stdout
+
+
+def test_conflict_is_printed_before_the_sync_forgets_it(sync, monkeypatch):
+    def die(_sync):
+        raise RaftosError("killed")
+
+    write({"ann/plan.md": "by ann", "bob/plan.md": "by bob"})
+    sync("--both ann /proj")
+    monkeypatch.setattr(Sync, "mark_reported", die)
+    assert "both sides changed" in sync("--both bob /proj", 1).stderr

@@ -119,12 +119,14 @@ def test_outage_and_lost_events_only_delay_a_change(tmp_path, monkeypatch):
     run(tmp_path, scenario)
 
 
-def test_replaced_directory_deletes_nothing(tmp_path):
+@pytest.mark.parametrize("left", [{}, {"ann/stray": "stray"}])
+def test_replaced_directory_deletes_nothing(tmp_path, left):
     async def scenario(_api, client):
         await client.files.sync("ann", "/d")
         async with watching(client.files, "ann", both=True) as task:
             Path("ann").rename("unmounted")
             Path("ann").mkdir()
+            write(left)
             await client.files.put("/d/new", b"new")
             await until(task.done)
             assert isinstance(task.exception(), InvalidInput)

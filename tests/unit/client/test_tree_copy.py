@@ -1,12 +1,16 @@
 """Copies of a tree whose source or destination changes, or is in the way."""
 
+import asyncio
 import os
+from types import SimpleNamespace
 
 import pytest
 
+from raftos.client.files import stored_copy
 from raftos.client.files.dir_sync import transfers
 from raftos.client.files.salvage import has_contents
 from raftos.errors import Conflict, NotFound, RaftosError
+from raftos.state.domains.files import CopiedMany, CopyItem
 from tests.unit.api.restricted import client_of, restricted_token, run
 
 
@@ -135,6 +139,25 @@ def test_cp_tree_sends_its_files_in_batches(tmp_path):
         assert await client.files.cat("/copy/2/149") == b"149"
 
     run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize(("file_s", "largest"), [(0.02, 100), (0, 1_000)])
+def test_slow_members_get_fewer_copies_at_a_time(monkeypatch, file_s, largest):
+    """At 20 ms for each file, 1,000 in one request would exceed the timeout."""
+    core = SimpleNamespace(sent=0, copied=0, largest=0)
+
+    async def command(request, _decode):
+        core.sent += len(request.items)
+        core.largest = max(core.largest, core.sent - core.copied)
+        await asyncio.sleep(0)
+        core.copied += len(request.items)
+        return CopiedMany(len(request.items))
+
+    core.command = command
+    monkeypatch.setattr(stored_copy, "time", SimpleNamespace(monotonic=lambda: core.copied * file_s))
+    asyncio.run(stored_copy.copy_files(core, [CopyItem(f"/d/{each}", f"/e/{each}") for each in range(3_000)]))
+    assert core.copied == 3_000
+    assert core.largest == largest
 
 
 def test_cp_tree_raises_for_a_file_in_the_middle_of_a_batch(tmp_path):

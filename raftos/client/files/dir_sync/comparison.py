@@ -31,6 +31,13 @@ def stamp_of(entry: TreeEntry | None) -> str:
     return ABSENT if entry is None else f"{STAMP}{entry.size_bytes} {entry.attributes.mtime_ns}"
 
 
+def version_of(entry: TreeEntry | None) -> str:
+    """Return a text that changes when a file is written again, even with the same contents."""
+    if entry is None or entry.is_folder:
+        return ""
+    return f"{entry.condition} {entry.modified_ms}" if entry.version else stamp_of(entry)
+
+
 def fingerprint_of(entry: TreeEntry) -> str:
     """Return the fingerprint that a listing gives, without reading a file."""
     if entry.is_folder:
@@ -67,16 +74,24 @@ class Comparison:
                 unread.append(name)
         await self._hash(unread, cache)
         for name, seen in self.seen.items():
-            if seen.changing == "local":
-                self.seen[name] = resolve_intent(seen, self.local.get(name, ABSENT))
-            elif seen.changing == "stored":
-                stamp = stamp_of(listing.stored.nodes.get(name))
-                self.seen[name] = resolve_intent(seen, self.stored.get(name, ABSENT), stamp)
+            if seen.changing:
+                self.seen[name] = self._resolve(name, seen)
             elif seen.local.startswith(STAMP) and seen.local == stamp_of(listing.local.nodes.get(name)):
                 self.seen[name] = Seen(self.local[name], seen.stored, seen.mode)
         for name, entry in listing.stored.nodes.items():
             if not (entry.sha256 or entry.is_folder):
                 await self._compare_multipart(core, name)
+
+    def _resolve(self, name: str, seen: Seen) -> Seen:
+        is_local = seen.changing == "local"
+        entry = (self._listing.local if is_local else self._listing.stored).nodes.get(name)
+        return resolve_intent(
+            seen,
+            (self.local if is_local else self.stored).get(name, ABSENT),
+            None if is_local else stamp_of(entry),
+            mode=None if entry is None else entry.attributes.mode,
+            version=version_of(entry),
+        )
 
     def _needs_digest(self, name: str, is_mirror: bool) -> bool:
         listing = self._listing

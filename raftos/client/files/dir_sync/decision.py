@@ -15,6 +15,10 @@ ABSENT = ""
 FOLDER = "/"
 UNKNOWN = "?"
 """Equals no entry's fingerprint, so the entry counts as changed."""
+NO_MODE = -1
+"""Equals no entry's mode, so the local one counts as changed."""
+PROVISIONAL_BITS = 0o722
+"""The mode bits of a local directory that a running sync, or a usual umask, changes for a while."""
 
 Verdict = Literal["same", "upload", "download", "delete_stored", "delete_local", "conflict", "keep"]
 
@@ -23,7 +27,8 @@ class Seen(msgspec.Struct, frozen=True, gc=False):
     """A name's fingerprints and local mode when it was last synced.
 
     With only one fingerprint, a one-way sync has accepted that entry as its own to replace or delete.
-    `changing` is the side that a sync was about to change to the fingerprint `intended`.
+    `changing` is the side that a sync was about to change to `intended` and `intended_mode`.
+    `replaced` is the version or stamp of the file that was there.
     """
 
     local: str = ABSENT
@@ -31,6 +36,8 @@ class Seen(msgspec.Struct, frozen=True, gc=False):
     mode: int | None = None
     changing: Side | None = None
     intended: str = ABSENT
+    intended_mode: int | None = None
+    replaced: str = ""
 
     @property
     def is_common(self) -> bool:
@@ -74,18 +81,35 @@ def accept_destination(direction: Direction, seen: Seen, local: str, stored: str
     return seen if local == seen.local else Seen(local=local)
 
 
-def resolve_intent(seen: Seen, found: str, stamp: str | None = None) -> Seen:
-    """Return the record after an interrupted change, given the fingerprint and stamp of the side it changed.
+def resolve_intent(
+    seen: Seen, found: str, stamp: str | None = None, *, mode: int | None = None, version: str = ""
+) -> Seen:
+    """Return the record after an interrupted change, given the entry on the side that it changed.
 
-    If that side has neither the old nor the intended entry, the change may have happened before another one.
-    Both sides then count as changed, which loses neither.
+    If that is neither the old nor the intended entry, the change may have happened before another one, such
+    as a restore of the old contents. Both sides then count as changed, which loses neither.
     """
     if seen.intended in {found, stamp}:
-        return Seen(found, found)
+        return Seen(found, found, _mode_after_intent(seen, mode))
     former = seen.local if seen.changing == "local" else seen.stored
-    if found == former or not seen.is_common:
+    if (found == former and version == seen.replaced) or not seen.is_common:
         return Seen(seen.local, seen.stored, seen.mode)
     return Seen(UNKNOWN, UNKNOWN)
+
+
+def _mode_after_intent(seen: Seen, found: int | None) -> int | None:
+    """Return the mode to record. A folder gets its mode last, so the next sync may still have to set it."""
+    if seen.intended != FOLDER or seen.intended_mode is None:
+        return seen.intended_mode
+    if found is None:
+        return NO_MODE
+    is_provisional = seen.changing == "local" and not (found ^ seen.intended_mode) & ~PROVISIONAL_BITS
+    return found if is_provisional else seen.intended_mode
+
+
+def one_sided(seen: Seen, side: Side) -> Seen:
+    """Return the record of an entry that stays on only one side, so that a two-way sync will copy it back."""
+    return Seen(stored=seen.stored) if side == "stored" else Seen(local=seen.local)
 
 
 def side_with_old_mode(seen: Seen, local: int | None, stored: int | None) -> Side | None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import stat
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 
@@ -17,13 +18,14 @@ import msgspec
 
 from raftos.client.core import Core
 from raftos.client.files.conflict_names import conflict_name
-from raftos.client.files.dir_sync.comparison import Comparison
-from raftos.client.files.dir_sync.decision import ABSENT, UNSEEN, Seen, accept_destination
+from raftos.client.files.dir_sync.comparison import Comparison, version_of
+from raftos.client.files.dir_sync.decision import ABSENT, FOLDER, UNSEEN, Seen, accept_destination
 from raftos.client.files.dir_sync.listing import Listing, Scope, list_sides
+from raftos.client.files.dir_sync.place import Place, name_of, place_of, unmounted
 from raftos.client.files.dir_sync.plan import Plan, Work
 from raftos.client.files.dir_sync.record import Record, is_unrecordable, locked
 from raftos.client.files.dir_sync.transfers import SyncDownload, SyncUpload
-from raftos.client.files.dir_sync.types import ConflictCopy, Options, Skipped, Synced
+from raftos.client.files.dir_sync.types import ConflictCopy, Options, Side, Skipped, Synced
 from raftos.client.files.hash_cache import HashCache
 from raftos.client.files.remote import RemoteFiles
 from raftos.client.files.salvage import may_lack_contents, resend
@@ -44,7 +46,7 @@ log = logging.getLogger("raftos.client.files.dir_sync")
 
 
 class NeedsWholeTree(Exception):
-    """A sync of some names has found no record."""
+    """A sync of some names has found no record, or another place than the recorded one."""
 
 
 async def synchronize(
@@ -82,7 +84,7 @@ def log_problems(done: Synced) -> None:
     for each in (*done.skipped, *(Skipped(path, "it has vanished") for path in done.vanished)):
         log.warning("the sync skipped %r: %s", each.path, each.reason)
     for conflict in done.conflicts:
-        log.warning("%s", _describe(conflict))
+        log.warning("%s", _describe(conflict), extra={"conflict": conflict})
     if done.over_limit:
         log.warning("the sync skipped deletions (%d) because of `max_delete`", done.over_limit)
 
@@ -117,6 +119,7 @@ class Sync:
         self._download.errors = self.errors
         self._recorded: dict[str, Seen] = {}
         self._is_restored = False
+        self._saved_place: Place | None = None
         self._conflicts: list[ConflictCopy] = []
         self.unsettled: set[str] = set()
         """The local files that were left out because they are being written."""
@@ -139,6 +142,7 @@ class Sync:
         if self._is_restored and options.both and not options.force:
             raise InvalidInput(f"{RESTORED}, so nothing was changed; add --force once to merge both sides")
         self._recorded = recorded or {}
+        self._saved_place = self._record.place
         if self._is_recorded:
             self._conflicts = await asyncio.to_thread(self._unreported_conflicts)
         self._listing = await list_sides(self._core, options, scope)
@@ -190,10 +194,20 @@ class Sync:
 
     async def _plan(self, scope: Scope) -> Plan:
         options = self._options
+        place, replaced = await self._locate()
+        former = self._record.place
+        is_other_folder = bool(place and former and former.folder not in {None, place.folder})
+        deletes_stored = options.both or (options.delete and not options.down)
+        if scope is not None and (is_other_folder or (replaced and deletes_stored)):
+            raise NeedsWholeTree
         if options.both:
             await self._check_both_sides(scope)
+            self._check_replaced("local", replaced)
+            self._check_replaced("stored", {""} if is_other_folder else set())
         plan = Plan(self._listing, self._compared)
         if plan.conflicts:
+            if not options.dry_run:  # After a kill, the rename must not look like a deletion.
+                await self._save(self._compared.seen | dict.fromkeys(plan.conflicts, UNSEEN))
             await asyncio.to_thread(self._rename_conflicts, plan.conflicts)
             plan = Plan(self._listing, self._compared)
         work = plan.works[0]
@@ -206,7 +220,59 @@ class Sync:
                 f"the source {source!r} has no files, so nothing was changed; check the path, and that its "
                 f"disk is mounted. To empty the destination, add --max-delete {len(work.delete + plan.kept)}"
             )
+        elif deletes_stored and not options.both:
+            self._check_unmounted(replaced, work)
+        if place and former and (plan.over_limit or not deletes_stored):
+            # The deletions that a missing disk suggests are still to be checked.
+            place = msgspec.structs.replace(place, mounts=place.mounts | former.mounts)
+        self._record.place = place or former
         return plan
+
+    async def _locate(self) -> tuple[Place | None, set[str]]:
+        """Return the sync's place, and the local names at which it differs from the recorded one."""
+        directory = self._options.local
+        if not self._listing.local.nodes:
+            return None, set()
+        place = await place_of(self._core, self._options, self._listing.local)
+        former = self._record.place
+        if former is None:
+            return place, set()
+        gone = await asyncio.to_thread(unmounted, former)
+        replaced = {name_of(each, directory) for each in gone | (place.mounts - former.mounts)}
+        # The source of an upload is often built from scratch.
+        if self._options.both and place.identity != former.identity:
+            replaced.add("")
+        return msgspec.structs.replace(place, mounts=place.mounts | (former.mounts - gone)), replaced
+
+    def _check_replaced(self, side: Side, tops: set[str]) -> None:
+        """Raise InvalidInput if a two-way sync would take a replacement's files for changes."""
+        compared = self._compared
+        unlisted = self._listing.unlisted()
+        is_local = side == "local"
+        here = compared.local if is_local else compared.stored
+        there = compared.stored if is_local else compared.local
+        for top in sorted(tops):
+            for name, seen in compared.seen.items():
+                if not (seen.is_common_file and name.startswith(f"{top}/") and name in there):
+                    continue
+                is_changed = here.get(name, ABSENT) not in {seen.local, seen.stored, there[name]}
+                if is_changed and not is_within(name, unlisted):
+                    path = (self._upload if is_local else self._download).source_path(top)
+                    raise InvalidInput(
+                        f"{path!r} has been replaced since the last sync, and has other files, so nothing "
+                        "was changed; check the path, and that its disk is mounted. Add --force once to "
+                        "merge both sides"
+                    )
+
+    def _check_unmounted(self, replaced: set[str], work: Work) -> None:
+        """Raise InvalidInput if an upload would delete the files of a disk that is no longer at its path."""
+        for top in sorted(replaced):
+            if any(name.startswith(f"{top}/") for name in work.delete):
+                raise InvalidInput(
+                    f"{self._upload.source_path(top)!r} is on another disk than at the last sync, so nothing "
+                    "was changed; check that its disk is mounted. To delete anyway, add "
+                    f"--max-delete {len(work.delete)}"
+                )
 
     async def _is_empty(self, work: Work, scope: Scope) -> bool:
         """Whether the source of some work has no files."""
@@ -313,6 +379,7 @@ class Sync:
     async def _apply(self, plan: Plan, result: Synced, *, is_whole: bool) -> Synced:
         options = self._options
         is_forced = options.force and not options.both
+        is_side_missing = not (self._listing.local.nodes and self._listing.stored.nodes)
         self._upload.begin(self._cache, is_forced=is_forced)
         self._download.begin(self._compared, is_forced=is_forced)
         for work in plan.works:
@@ -330,6 +397,10 @@ class Sync:
         finally:
             done = self._upload.done | self._download.done
             await self._save(done)
+        if is_side_missing:
+            with suppress(OSError, RaftosError):  # The next sync records it.
+                self._record.place = await place_of(self._core, options, self._listing.local)
+            await self._save({})
         self.unfinished |= {name for work in plan.works for name in (*work.send, *work.delete)} - done.keys()
         vanished = [
             each.source_path(name) for each in (self._upload, self._download) for name in each.vanished
@@ -348,24 +419,42 @@ class Sync:
         """Return the record as it is before any change, with the changes that are about to be made."""
         compared = self._compared
         nodes = self._listing.local.nodes
-        record = compared.seen | dict.fromkeys(plan.forgotten, UNSEEN)
+        record = compared.seen | dict.fromkeys(plan.forgotten, UNSEEN) | plan.spared
         changing_mode = {*plan.up.update, *plan.down.update}
         for name in plan.same:
             mode = record.get(name, UNSEEN).mode if name in changing_mode else nodes[name].attributes.mode
             record[name] = Seen(compared.local[name], compared.stored[name], mode)
         for work in plan.works:
             source = compared.local if work.side == "stored" else compared.stored
+            modes = {name: work.source.nodes[name].attributes.mode for name in work.send}
+            if self._options.both:
+                modes |= work.new_target_modes(compared.seen)
             for name in (*work.send, *work.delete):
-                seen = record.get(name, UNSEEN)
                 record[name] = msgspec.structs.replace(
-                    seen, changing=work.side, intended=source.get(name, ABSENT)
+                    record.get(name, UNSEEN),
+                    changing=work.side,
+                    intended=source.get(name, ABSENT),
+                    intended_mode=modes.get(name),
+                    replaced=version_of(work.target.nodes.get(name)),
                 )
+        for name in self._read_only_parents(plan):
+            mode = self._listing.stored.nodes[name].attributes.mode or nodes[name].attributes.mode
+            record[name] = Seen(FOLDER, FOLDER, changing="local", intended=FOLDER, intended_mode=mode)
         return record
+
+    def _read_only_parents(self, plan: Plan) -> list[str]:
+        """Return the local directories that are writable only while the sync changes their entries."""
+        parents = {*parents_of([*plan.down.send, *plan.down.delete])}.intersection(plan.same)
+        modes = {
+            name: self._listing.local.nodes[name].attributes.mode for name in parents - {*plan.up.update}
+        }
+        return [name for name, mode in modes.items() if mode is not None and not mode & stat.S_IWUSR]
 
     async def _save(self, entries: dict[str, Seen]) -> None:
         changes = {name: seen for name, seen in entries.items() if seen != self._recorded.get(name, UNSEEN)}
-        if changes and self._is_recorded:
+        if (changes or self._record.place != self._saved_place) and self._is_recorded:
             await asyncio.to_thread(self._record.write, changes)
+            self._saved_place = self._record.place
             self._recorded |= changes
 
     async def _repair(self, plan: Plan) -> tuple[int, int]:
@@ -442,10 +531,16 @@ class Sync:
         folders = [name for name in sorted(touched & present) if name in nodes and nodes[name].is_folder]
         if work.side == "stored":
             folders = [name for name in folders if name in work.update or name in copy.done]
-        await copy.set_attributes([name for name in work.update if not nodes[name].is_folder], folders)
-        for name in [] if self.errors else work.update:
-            compared = self._compared
+        files = [name for name in work.update if not nodes[name].is_folder]
+        await copy.set_attributes(files, folders)
+        if self.errors:
+            return
+        compared = self._compared
+        for name in files:
             copy.done[name] = Seen(compared.local[name], compared.stored[name], nodes[name].attributes.mode)
+        for name in folders:
+            if name in copy.done or nodes[name].attributes.mode is not None:
+                copy.done[name] = Seen(FOLDER, FOLDER, nodes[name].attributes.mode)
 
 
 def _conflict_copy(name: str) -> ConflictCopy:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 
 from raftos.client.files.attributes import RESOLUTION_NS, is_outdated
 from raftos.client.files.dir_sync.comparison import Comparison
-from raftos.client.files.dir_sync.decision import ABSENT, UNSEEN, Seen, decide, side_with_old_mode
+from raftos.client.files.dir_sync.decision import ABSENT, UNSEEN, Seen, decide, one_sided, side_with_old_mode
 from raftos.client.files.dir_sync.listing import Listing
 from raftos.client.files.dir_sync.types import Action, Change, Side
 from raftos.client.files.trees import Tree, is_within, lineage
@@ -82,12 +82,17 @@ class Plan:
         self.same: list[str] = []
         self.forgotten: list[str] = []
         """Recorded names that neither side has any longer."""
+        self.spared: dict[str, Seen] = {}
+        """The new record of entries that left one side while a sync did not carry their deletion."""
         self.conflicts: list[str] = []
         self.kept: list[str] = []
         """Entries that changed in the destination of a one-way sync."""
         self.newer = 0
         self.over_limit = 0
         self._decide_all()
+        if listing.options.both:
+            self._spare_unlisted(self.up)
+            self._spare_unlisted(self.down)
         self._spare_folders(self.up, self.down)
         self._spare_folders(self.down, self.up)
         for work in self.works:
@@ -117,14 +122,22 @@ class Plan:
                     self._add_transfer(self.up, name)
                 case "download":
                     self._add_transfer(self.down, name)
-                case "delete_stored" if self._deletes:
-                    self.up.delete.append(name)
-                case "delete_local" if self._deletes:
-                    self.down.delete.append(name)
+                case "delete_stored":
+                    self._add_deletion(self.up, name)
+                case "delete_local":
+                    self._add_deletion(self.down, name)
                 case "conflict":
                     self.conflicts.append(name)
                 case "keep" if self._deletes or name in self.works[0].source.nodes:
                     self.kept.append(name)
+
+    def _spare_unlisted(self, work: Work) -> None:
+        """Forget that both sides had an excluded entry which the source has dropped, as to free space."""
+        source = work.source
+        dropped = work.target.protected - work.target.nodes.keys() - source.protected - source.nodes.keys()
+        for name, seen in self._comparison.seen.items() if dropped else ():
+            if seen.is_common and name not in source.nodes and is_within(name, dropped):
+                self.spared[name] = one_sided(seen, work.side)
 
     def _is_newer(self, name: str) -> bool:
         """Whether a file is newer in the destination than in the source."""
@@ -153,6 +166,13 @@ class Plan:
         work.send.append(name)
         if self._deletes and name in work.target.nodes and not work.target.has(name, work.source.nodes[name]):
             work.delete.append(name)
+
+    def _add_deletion(self, work: Work, name: str) -> None:
+        seen = self._comparison.seen.get(name, UNSEEN)
+        if self._deletes:
+            work.delete.append(name)
+        elif seen.is_common:
+            self.spared[name] = one_sided(seen, work.side)
 
     def _spare_folders(self, work: Work, reverse: Work) -> None:
         """Delete no folder that keeps an entry. Create it again on the other side, if that gets the entry."""

@@ -1,7 +1,8 @@
 """Stores what a sync last saw, for one directory, cluster and folder, and locks the directory.
 
 A record is an SQLite file, so that a watch reads and writes only the names that change. A damaged record
-counts as none. A small file beside it has the conflict copies that no sync has reported yet.
+counts as none. It also has the directory's place. A small file beside it has the conflict copies that no sync
+has reported yet.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from raftos.client.files.dir_sync.decision import FOLDER, UNSEEN, Seen
+from raftos.client.files.dir_sync.place import Place
 from raftos.client.files.dir_sync.types import ConflictCopy
 from raftos.client.files.hash_cache import cache_file, make_cache_folder
 from raftos.client.files.trees import is_within, lineage
@@ -35,9 +37,12 @@ _ENCODING = ("utf-8", "surrogatepass")
 """A local name need not be valid Unicode."""
 _SCHEMA = """CREATE TABLE IF NOT EXISTS seen (
     name BLOB PRIMARY KEY, local TEXT NOT NULL, stored TEXT NOT NULL, mode INTEGER, changing TEXT,
-    intended TEXT NOT NULL) WITHOUT ROWID"""
-_SELECT = "SELECT name, local, stored, mode, changing, intended FROM seen"
-_REPLACE = "REPLACE INTO seen (name, local, stored, mode, changing, intended) VALUES (?, ?, ?, ?, ?, ?)"
+    intended TEXT NOT NULL, intended_mode INTEGER, replaced TEXT NOT NULL) WITHOUT ROWID"""
+_PLACE_SCHEMA = "CREATE TABLE IF NOT EXISTS place (id INTEGER PRIMARY KEY, encoded BLOB NOT NULL)"
+_COLUMNS = "name, local, stored, mode, changing, intended, intended_mode, replaced"
+"""The name, and then the fields of `Seen`."""
+_SELECT = f"SELECT {_COLUMNS} FROM seen"  # noqa: S608 - constants
+_REPLACE = f"REPLACE INTO seen ({_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?)"  # noqa: S608
 _NOT_DAMAGE = ("SQLITE_BUSY", "SQLITE_CANTOPEN", "SQLITE_FULL", "SQLITE_IOERR", "SQLITE_READONLY")
 """The errors after which the record may be intact. To ignore it then would overwrite unseen changes."""
 
@@ -56,6 +61,8 @@ class Record:
         self._file = cache.with_name(f"{self._stem}-{self._cluster}-{_short_hash(cluster_id)}.record")
         self._conflicts_file = self._file.with_suffix(".conflicts")
         self._is_damaged = False
+        self.place: Place | None = None
+        """Where the directory was. `read` sets it, and `write` stores it."""
 
     def read(self, scope: Collection[str] | None = None) -> dict[str, Seen] | None:
         """Return all entries, or those at, above and below the names in `scope`. None without a record."""
@@ -66,11 +73,11 @@ class Record:
                 if scope is None and db.execute("PRAGMA quick_check").fetchone() != ("ok",):
                     raise _DamagedError  # noqa: TRY301 - a query can return nonsense without an error
                 rows = db.execute(_SELECT) if scope is None else _rows_around(db, scope)
-                return {
-                    name.decode(*_ENCODING): Seen(local, stored, mode, changing, intended)
-                    for name, local, stored, mode, changing, intended in rows
-                }
-        except (_DamagedError, AttributeError, UnicodeError):
+                entries = {row[0].decode(*_ENCODING): Seen(*row[1:]) for row in rows}
+                for (encoded,) in db.execute("SELECT encoded FROM place"):
+                    self.place = msgspec.msgpack.decode(encoded, type=Place)
+                return entries
+        except (_DamagedError, AttributeError, TypeError, UnicodeError, *UNDECODABLE):
             self._is_damaged = True
             return None
 
@@ -90,7 +97,7 @@ class Record:
     def write(self, changes: Mapping[str, Seen]) -> None:
         """Replace these entries atomically and durably. UNSEEN deletes one."""
         rows = [
-            (name.encode(*_ENCODING), seen.local, seen.stored, seen.mode, seen.changing, seen.intended)
+            (name.encode(*_ENCODING), *msgspec.structs.astuple(seen))
             for name, seen in changes.items()
             if seen != UNSEEN
         ]
@@ -101,6 +108,11 @@ class Record:
         with self._open() as db, db:
             db.execute("BEGIN IMMEDIATE")
             db.execute(_SCHEMA)
+            db.execute(_PLACE_SCHEMA)
+            if self.place is not None:
+                db.execute(
+                    "REPLACE INTO place (id, encoded) VALUES (1, ?)", (msgspec.msgpack.encode(self.place),)
+                )
             db.executemany(_REPLACE, rows)
             db.executemany("DELETE FROM seen WHERE name = ?", deleted)
 

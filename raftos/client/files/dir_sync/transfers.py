@@ -17,6 +17,7 @@ from raftos.client.files.batch_transfers import download_many, upload_many
 from raftos.client.files.dir_sync import comparison
 from raftos.client.files.dir_sync.comparison import LINK, STAMP, Comparison, fingerprint_of
 from raftos.client.files.dir_sync.decision import FOLDER, UNKNOWN, UNSEEN, Seen
+from raftos.client.files.dir_sync.types import Side
 from raftos.client.files.download import Downloaded
 from raftos.client.files.hash_cache import HashCache, signature_of
 from raftos.client.files.links import create_link, put_link, read_link, target_of
@@ -35,18 +36,24 @@ READABLE_BY_ALL = 0o055
 class _RecordedCopy(TreeCopy[Result]):
     done: dict[str, Seen]
     """The new record of each name that the copy has changed."""
+    side: Side
 
     async def _create(self, folders: Sequence[str]) -> None:
+        """Create folders. Their intent stays in the record until they have their modes."""
         failures = len(self.errors)
         await super()._create(folders)  # type: ignore[safe-super]  # the next base class has it
         if len(self.errors) == failures:
-            self.done |= {
-                name: Seen(FOLDER, FOLDER, self.source.nodes[name].attributes.mode) for name in folders
-            }
+            for name in folders:
+                mode = self.source.nodes[name].attributes.mode
+                self.done[name] = Seen(
+                    FOLDER, FOLDER, changing=self.side, intended=FOLDER, intended_mode=mode
+                )
 
 
 class SyncUpload(_RecordedCopy[Uploaded], TreeUpload):
     """Changes the stored folder."""
+
+    side = "stored"
 
     def begin(self, cache: HashCache, *, is_forced: bool) -> None:
         self._cache = cache
@@ -129,6 +136,8 @@ class SyncUpload(_RecordedCopy[Uploaded], TreeUpload):
 
 class SyncDownload(_RecordedCopy[Downloaded], TreeDownload):
     """Changes the local directory."""
+
+    side = "local"
 
     def begin(self, compared: Comparison, *, is_forced: bool) -> None:
         self._compared = compared
