@@ -121,7 +121,7 @@ def test_lists_are_filtered_before_the_limit(tmp_path):
         assert await page(f"kv/list?limit=1&cursor={cursor}", "key", "cursor") == (["d"], None)
         assert await page("chat/rooms?limit=2", "room", "cursor") == (["b", "d"], None)
         assert await page("files/list?path=/top&limit=2", "name", "next") == (["b", "d"], None)
-        assert await page("files/list", "size_bytes", "next") == ([0], None)
+        assert await page("files/list", "size_bytes", "next") == ([2], None)
         assert await page("files/walk?limit=2", "name", "more") == (["top/b", "top/d"], False)
         assert await page("chat/search?text=word&limit=2", "room", "more") == (["d", "b"], False)
         for indexing in await api.member.reads.due(api.consensus.cluster_time_ms()):
