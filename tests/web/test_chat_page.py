@@ -193,6 +193,21 @@ def test_post_from_a_link_is_not_sent(chat, ann, open_room):
     assert texts(chat, "linked") == []
 
 
+@pytest.mark.parametrize("draft", ["", "from an earlier visit"])
+def test_failover_with_an_expired_code_adds_its_post_to_a_visited_member(chat, ann, open_room, draft):
+    room = f"visited-{len(draft)}"
+    chat.create(room)
+    page = open_room(ann, room)
+    page.fill("#say", draft)
+    origin = page.evaluate("location.origin")
+    post = {"room": room, "sender": "ann", "text": "in the outage", "key": "1"}
+    values = quote(json.dumps({"owner": "ann", "values": {"posts": [post], "drafts": []}}), safe="")
+    page.goto(f"{origin}/?resume=user:ann#enter=none&kept={values}/chat/{room}")
+    expect(page.locator(".outbox")).to_contain_text("in the outage")
+    expect(page.locator("#say")).to_have_value(draft)
+    assert texts(chat, room) == []
+
+
 def test_pending_post_is_not_sent_to_another_cluster(team, chat, ann, open_room):
     """A tunnel's port leads to another cluster, where the user has the same name."""
     chat.create("tunnel")

@@ -86,11 +86,26 @@ export function leaveKept() {
   sessionStorage.removeItem(STORAGE);
 }
 
-/** Stores the result of `exportKept` for the next `openKept`. `isTrustedOwner(name)` tells whether it is authentic. */
+/** Two lists or two maps as one, in which `stored` takes precedence. */
+function joined(stored, received) {
+  if (Array.isArray(stored)) return Array.isArray(received) ? [...stored, ...received] : stored;
+  return { ...received, ...stored };
+}
+
+/**
+ * Stores the result of `exportKept` for the next `openKept`, together with what an earlier visit of this tab has left.
+ * `isTrustedOwner(name)` tells whether it is authentic.
+ */
 export function importKept(text, isTrustedOwner) {
   const received = parse(new URLSearchParams(`values=${text}`).get("values"));
-  const isUntrusted = !isTrustedOwner(received.owner);
-  if (isUntrusted && sessionStorage.getItem(STORAGE)) return;
+  const stored = parse(sessionStorage.getItem(STORAGE));
+  let isUntrusted = !isTrustedOwner(received.owner);
+  const earlier = Object.entries(stored.values ?? {}).filter(([, value]) => Object.keys(value ?? {}).length);
+  const values = { ...received.values };
+  if (earlier.length && stored.owner === received.owner) {
+    for (const [name, value] of earlier) values[name] = joined(value, values[name]);
+    isUntrusted ||= stored.isUntrusted;
+  } else if (earlier.length && isUntrusted) return; // A link must not delete the values of another login.
   owner = null;
-  sessionStorage.setItem(STORAGE, JSON.stringify({ ...received, isUntrusted }));
+  sessionStorage.setItem(STORAGE, JSON.stringify({ owner: received.owner, values, isUntrusted }));
 }
