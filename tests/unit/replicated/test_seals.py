@@ -5,12 +5,14 @@ import dataclasses
 import itertools
 from typing import Any
 
+import msgspec
 import pytest
 
 import raftos
 from raftos.client.replicated import digests
+from raftos.client.replicated.replicator import Replicator
 from raftos.client.replicated.schema import schema_of
-from raftos.errors import Diverged, OutcomeUnknown
+from raftos.errors import Conflict, Diverged, OutcomeUnknown
 from raftos.state.domains.replicated import AppendRecord, ReplicatedInstance, Seal, SealInstance
 from tests.unit.api.harness import Api
 from tests.unit.api.restricted import client_of
@@ -273,6 +275,24 @@ async def test_former_attribute_is_warned_of_while_there_is_no_seal(tmp_path, ca
         await one.rewind(await one.plan_rewind("s", 0, keep_records=True))
         await other.open("s", load(tmp_path, strict))
         assert "has no seal yet" in caplog.text
+
+
+async def test_former_attribute_is_rejected_if_it_guarded_an_instance_without_a_seal(tmp_path, monkeypatch):
+    strict = f"{SOURCE}    __strict_source__ = True"
+    storable = Replicator._storable_checksum
+
+    async def as_released(self, schema):
+        return msgspec.structs.replace(await storable(self, schema), source={"LIMIT": "0"})
+
+    monkeypatch.setattr(Replicator, "_storable_checksum", as_released)
+    async with two_processes(tmp_path) as (_, one, other):
+        await (await one.open("s", load(tmp_path, strict))).add(1)
+        await pause()
+        await one.rewind(await one.plan_rewind("s", 0, keep_records=True))
+        with pytest.raises(Conflict, match="delete the attribute"):
+            await other.open("s", load(tmp_path, strict))
+        await other.snapshot(await other.open("s", load(tmp_path, SOURCE)))
+        await other.open("s", load(tmp_path, strict))
 
 
 async def test_replayed_name_error_is_warned_of_once(tmp_path, caplog):
