@@ -72,12 +72,20 @@ def container(workload: Object) -> Object:
     return only
 
 
+def _bytes_of(quantity: str) -> int:
+    """Convert a quantity such as `128Mi`."""
+    return int(quantity[:-2]) << {"Mi": 20, "Gi": 30}[quantity[-2:]]
+
+
 def environment(workload: Object, fields: dict[str, str]) -> dict[str, str]:
     """Resolve a pod's environment, expanding `$(NAME)`. `fields` has values for `metadata.name` and so on."""
     found: dict[str, str] = {}
     for each in container(workload)["env"]:
         value = each.get("value")
-        if value is None:
+        if "resourceFieldRef" in each.get("valueFrom", {}):
+            assert each["valueFrom"]["resourceFieldRef"] == {"resource": "requests.memory", "divisor": "1"}
+            value = str(_bytes_of(container(workload)["resources"]["requests"]["memory"]))
+        elif value is None:
             value = fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
         found[each["name"]] = _REFERENCE.sub(lambda match: found.get(match[1], match[0]), value)
     return found

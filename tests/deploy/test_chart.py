@@ -327,6 +327,22 @@ def test_every_container_has_requests():
             assert requests["cpu"] in {"100m", "1"}  # A LimitRange that admits the agents admits all pods.
 
 
+@pytest.mark.parametrize(
+    ("values", "offered"),
+    [
+        ("agent.drainSeconds=5", "memory=1073741824"),
+        ("agent.resources.requests.memory=3Gi", "memory=3221225472"),
+        ("agent.extraEnv[0].name=RAFTOS_RESOURCES,agent.extraEnv[0].value=gpu=1", "gpu=1,memory=1073741824"),
+        ("agent.extraEnv[0].name=RAFTOS_RESOURCES,agent.extraEnv[0].value=memory=5", "memory=5"),
+    ],
+)
+def test_agents_offer_the_memory_that_they_request(values, offered):
+    agents = named(parsed(chart("agents=true", values)), "DaemonSet", "raftos-agent")
+    found = manifests.environment(agents, {"metadata.namespace": "default", "spec.nodeName": "node"})
+    assert found["RAFTOS_RESOURCES"] == offered
+    assert len(found) == len(container(agents)["env"])
+
+
 def test_agents_keep_their_own_shared_memory():
     volume = "agent.extraVolumes[0].name=shm,agent.extraVolumes[0].emptyDir.medium=Memory"
     mount = "agent.extraVolumeMounts[0].name=shm,agent.extraVolumeMounts[0].mountPath=/dev/shm"

@@ -193,11 +193,11 @@ agent:
   dataVolume: {}
   # How long a stopping agent waits for its tasks to end and its service instances to move.
   drainSeconds: 60
-  # Tasks share the agent's container. Without limits, the agent offers the whole node to them.
+  # Tasks share the agent's container. It offers them the memory that it requests.
   resources:
     requests:
       cpu: 100m
-      memory: 128Mi
+      memory: 1Gi
 
 # Needs the Prometheus Operator.
 serviceMonitor:

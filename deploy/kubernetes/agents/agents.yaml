@@ -44,6 +44,11 @@ spec:
                   fieldPath: spec.nodeName
             - name: RAFTOS_DRAIN_TIMEOUT_S
               value: "60"
+            - name: POD_MEMORY
+              valueFrom:
+                resourceFieldRef: {resource: requests.memory, divisor: "1"}
+            - name: RAFTOS_RESOURCES
+              value: memory=$(POD_MEMORY)
           # The image sets this variable. In an image that does not, an agent always counts as ready.
           readinessProbe:
             exec:
@@ -65,12 +70,12 @@ spec:
             capabilities:
               drop: [ALL]
               add: [CHOWN, DAC_OVERRIDE, FOWNER, KILL, SETGID, SETUID]
-          # Tasks share this container, and running out of memory can kill all of them. Without limits, the
-          # agent offers the whole node. Set requests and limits: docs/operations/kubernetes.md#agents.
+          # Tasks share this container, and running out of memory can kill all of them. The agent offers
+          # them the memory that it requests: docs/operations/kubernetes.md#agents.
           resources:
             requests:
               cpu: 100m
-              memory: 128Mi
+              memory: 1Gi
           volumeMounts:
             - name: data
               mountPath: /var/lib/raftos

@@ -130,7 +130,7 @@ capabilities:
 {{- end }}
 
 {{- define "raftos.agentResources" -}}
-requests: {cpu: 100m, memory: 128Mi}
+requests: {cpu: 100m, memory: 1Gi}
 {{- end }}
 
 {{- /* The values of each enabled component, by its name. */ -}}

@@ -4,6 +4,16 @@
 {{- $drain := hasKey $agent "drainSeconds" | ternary $agent.drainSeconds 60 | int }}
 {{- $needsShm := true }}
 {{- range $agent.extraVolumeMounts }}{{ if eq (clean .mountPath) "/dev/shm" }}{{ $needsShm = false }}{{ end }}{{ end }}
+{{- /* The agent offers the memory that its pod requests, unless `extraEnv` gives an amount. */}}
+{{- $offer := dict "name" "RAFTOS_RESOURCES" "value" "" }}
+{{- $extraEnv := list }}
+{{- range $agent.extraEnv }}
+{{- if eq .name $offer.name }}{{ $offer = deepCopy . }}{{ else }}{{ $extraEnv = append $extraEnv . }}{{ end }}
+{{- end }}
+{{- if not (or $offer.valueFrom (regexMatch `(^|,)\s*memory\s*=|^\s*\{` ($offer.value | default ""))) }}
+{{- $_ := set $offer "value" (list $offer.value "memory=$(POD_MEMORY)" | compact | join ",") }}
+{{- end }}
+{{- $extraEnv = append $extraEnv $offer }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -45,7 +55,10 @@ spec:
                   fieldPath: spec.nodeName
             - name: RAFTOS_DRAIN_TIMEOUT_S
               value: {{ quote $drain }}
-            {{- with $agent.extraEnv }}
+            - name: POD_MEMORY
+              valueFrom:
+                resourceFieldRef: {resource: requests.memory, divisor: "1"}
+            {{- with $extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
           readinessProbe:
