@@ -6,7 +6,7 @@ import shlex
 import pytest
 
 from raftos import Client
-from raftos.errors import Unauthorized
+from raftos.errors import Conflict, Unauthorized
 from raftos.state.domains.access import MAX_ATTACHED, PolicyLimits
 
 pytestmark = [pytest.mark.timeout(60)]
@@ -188,32 +188,33 @@ def test_disabled_user_is_listed_and_is_no_heir(raftos, follow, cluster, admin, 
 
 
 @pytest.mark.slow
-def test_secrets_can_be_granted_after_the_transfer(raftos, follow, admin, eve):
+def test_user_is_removed_but_the_transfer_waits_for_a_grant(raftos, follow, admin, eve):
     admin.secrets.set("db", "value")
     eve.triggers.add("backup", ["true"], cron="@daily", secrets=["db=KEY"])
     removed = raftos("user", "rm", "eve", "--transfer-to", "bob")
-    assert removed.exit_code == 0
-    assert "Warning: The trigger backup needs secret:db" in removed.stderr
+    assert removed.exit_code == 4
+    assert "The trigger backup needs secret:db" in removed.stderr
     with pytest.raises(Unauthorized):
         eve.access.whoami()
-    assert admin.triggers.show("backup").owner == "bob"
+    assert admin.triggers.show("backup").owner == "eve"
     assert not admin.access.check("user:bob", "read", "secret:db").allowed
     follow(removed)
     assert admin.access.check("user:bob", "read", "secret:db").allowed
-    assert raftos("user", "rm", "eve", "--transfer-to", "bob").exit_code == 0
+    assert admin.triggers.show("backup").owner == "bob"
+    assert admin.triggers.show("backup").state == "active"
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("policies", [1, MAX_ATTACHED])
-def test_sdk_transfers_despite_obstacles(admin, eve, caplog, policies):
+def test_sdk_transfers_nothing_if_work_could_not_run(admin, eve, policies):
     for number in range(1, policies):
         admin.access.set_policy(f"team-{number}")
         admin.access.attach_policy(f"team-{number}", "user:bob")
     eve.services.run("wiki", ["true"], image="localhost/wiki")
     admin.access.remove_user("eve")
-    admin.access.transfer_removed("eve", "bob")
-    assert "wiki could not run" in caplog.text
-    assert admin.services.show("wiki").owner == "bob"
+    with pytest.raises(Conflict, match="wiki could not run"):
+        admin.access.transfer_removed("eve", "bob")
+    assert admin.services.show("wiki").owner == "eve"
 
 
 @pytest.mark.slow
