@@ -22,6 +22,8 @@ from raftos.errors import RaftosError, Unavailable
 RETRY_S = 1.0
 MAX_RETRY_S = 60.0
 FAILING_AFTER = 3
+QUIET_WAIT_S = 10.0
+"""A shorter wait for the cluster is part of every start and election, so it is not logged."""
 
 Step = Callable[[], Awaitable[float | None] | None]
 """One run of a job. It may return the pause before its next run, in seconds."""
@@ -102,6 +104,7 @@ async def _repeat(
 ) -> None:
     record = failures().setdefault(name, Failures())
     waits_for: type | None = None
+    waiting_since_s: float | None = None
     while True:
         if pause_s is None and interval_s is not None:
             pause_s = coalesced(interval_s)
@@ -120,11 +123,14 @@ async def _repeat(
             pause_s = await result if inspect.isawaitable(result) else None
             record.in_a_row = 0
             waits_for = None
+            waiting_since_s = None
             continue
         except Unavailable as error:
-            if type(error) is not waits_for:
+            if waiting_since_s is None:
+                waiting_since_s = began_s
+            if type(error) is not waits_for and time.monotonic() - waiting_since_s >= QUIET_WAIT_S:
                 _log.info("a background job waits for the cluster", job=name, reason=error.message)
-            waits_for = type(error)
+                waits_for = type(error)
         except Exception as error:  # noqa: BLE001 - the job runs again
             if isinstance(error, RaftosError):
                 _log.warning("a background job failed; retrying", job=name, reason=error.message)

@@ -6,10 +6,12 @@ import asyncio
 import threading
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from raftos.agent.load_sampler import LoadSampler
+from raftos.common.background import Jobs
 from raftos.errors import Conflict, Expired, NoQuorum
 from raftos.node import background, checkpoint_schedule, checkpoints
 from raftos.node.background import Background
@@ -149,3 +151,25 @@ def test_failing_checkpoint_is_logged_once_until_one_succeeds(tmp_path, monkeypa
             assert len(warnings) == expected
 
     run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize(("quiet_s", "lines"), [(3_600, 0), (0, 1)])
+async def test_only_a_long_wait_for_the_cluster_is_logged(
+    monkeypatch: pytest.MonkeyPatch, quiet_s: float, lines: int
+) -> None:
+    log = Mock()
+    monkeypatch.setattr("raftos.common.background._log", log)
+    monkeypatch.setattr("raftos.common.background.QUIET_WAIT_S", quiet_s)
+    errors = [NoQuorum("no leader")] * 3
+    done = asyncio.Event()
+
+    def step() -> None:
+        if errors:
+            raise errors.pop()
+        done.set()
+
+    jobs = Jobs()
+    jobs.start("job", step, retry_s=0)
+    await done.wait()
+    await jobs.stop()
+    assert log.info.call_count == lines
