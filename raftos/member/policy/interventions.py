@@ -40,6 +40,13 @@ def of_message(_db: sqlite3.Connection, who: Identity, request: chat.Edit | chat
     return None if request.sender == who.name else f"{request.room} {request.sequence} of {request.sender}"
 
 
+def of_marker(db: sqlite3.Connection, who: Identity, request: chat.Mark) -> str | None:
+    # A shared token reads under its Unix account's name, which is no principal's.
+    if request.reader == who.name or not principals.is_name_in_use(db, request.reader):
+        return None
+    return f"{request.room} {request.sequence} of {request.reader}"
+
+
 def _unless_own(
     db: sqlite3.Connection, who: Identity, name: str, owner: str, origin: Origin | None
 ) -> str | None:

@@ -55,3 +55,23 @@ def test_own_changes_are_not_recorded_but_a_granted_role_is(tmp_path):
         assert [each.subject for each in await admin.access.audit()] == ["ann as operator"]
 
     run(tmp_path, scenario)
+
+
+def test_moving_the_read_marker_of_another_user_or_token_is_recorded(tmp_path):
+    async def scenario(api, admin):
+        await admin.chat.create("ops")
+        await admin.chat.send("ops", "hello", sender="ann")
+        await admin.access.put_user("ann", "user")
+        await admin.access.create_token("user", name="bot")
+        async with await login(api, admin, "olga", "operator") as olga:
+            audit = Audit(api.member, {})
+            for reader in ("ann", "bot", "olga", "unix-account"):
+                await olga.chat.mark_read("ops", 1, reader=reader)
+        await audit.flush()
+        entries = await admin.access.audit()
+        assert [(each.who, each.subject) for each in entries if each.action == "chat.mark"] == [
+            ("olga", "ops 1 of ann"),
+            ("olga", "ops 1 of bot"),
+        ]
+
+    run(tmp_path, scenario)

@@ -7,7 +7,7 @@ import pytest
 
 from raftos.client import chat
 from raftos.common.mentions import mention_pattern
-from raftos.errors import Denied
+from raftos.errors import Conflict, Denied
 from raftos.state.domains.chat import queries
 from tests.unit.api.restricted import client_of, restricted_token, run
 
@@ -109,5 +109,19 @@ def test_operator_chats_under_a_personal_login_and_a_shared_token_under_the_acco
         assert [each.sender async for each in admin.chat.history("ops")] == ["olga", "pager", "unix"]
         with pytest.raises(Denied):
             await admin.chat.edit("ops", 1, "not mine")
+
+    run(tmp_path, scenario)
+
+
+def test_only_one_of_two_concurrent_edits_replaces_the_expected_text(tmp_path):
+    async def scenario(_api, admin):
+        await admin.chat.create("ops")
+        await admin.chat.send("ops", "first\nline")
+        edits = (admin.chat.edit("ops", 1, text, expect="first\nline") for text in ("left", "right"))
+        results = dict(
+            zip(("left", "right"), await asyncio.gather(*edits, return_exceptions=True), strict=True)
+        )
+        stored = [text for text, result in results.items() if not isinstance(result, Conflict)]
+        assert [each.text async for each in admin.chat.history("ops")] == stored
 
     run(tmp_path, scenario)

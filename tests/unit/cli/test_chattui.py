@@ -163,6 +163,23 @@ def test_room_shows_unread_count_until_opened() -> None:
 
 
 @pytest.mark.usefixtures("cluster")
+def test_edit_does_not_replace_a_concurrent_one() -> None:
+
+    async def scenario(screen: Screen) -> None:
+        await screen.chat.send("general", "at 3", sender="ada")
+        await screen.shows("at 3")
+        await screen.press("up", "e")
+        await screen.shows("editing message 2")
+        await screen.chat.edit("general", 2, "at 5", sender="ada")
+        await screen.type("0")
+        await screen.press("enter")
+        await screen.shows("meanwhile")
+        assert await screen.texts() == ["hello, all", "at 5"]
+
+    run_scenario(scenario)
+
+
+@pytest.mark.usefixtures("cluster")
 def test_reply_edit_and_redact() -> None:
     """Other users' messages allow only replies, and an edit preserves the draft."""
 

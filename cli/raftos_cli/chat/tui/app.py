@@ -307,7 +307,7 @@ class Chat(App[Exception]):
     def send(self, sent: Composer.Sent) -> None:
         """Queue the submitted text as a message, a reply or an edit."""
         if self._editing is not None:
-            self.session.send(sent.text, edits=self._editing.sequence)
+            self.session.send(sent.text, edits=self._editing.sequence, replaces=self._editing.text)
             self._write(self._saved_draft + self.composer.text)
         else:
             self.session.send(sent.text, reply_to=self._reply_to.sequence if self._reply_to else None)

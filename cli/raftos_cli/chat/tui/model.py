@@ -69,6 +69,8 @@ class Outgoing(msgspec.Struct, eq=False):
     state: Literal["waiting", "sending", "sent", "failed", "unknown"] = "waiting"
     reason: str = ""
     sequence: int | None = None
+    replaces: str | None = None
+    """The text from which an edit began. The edit fails if the message has another one."""
 
     @property
     def stuck(self) -> bool:

@@ -216,3 +216,9 @@ def has_expired(db: sqlite3.Connection, origin: Origin) -> bool:
 def is_namesake(db: sqlite3.Connection, principal: str, name: str) -> bool:
     """Whether the principal is a token that has the name of a user."""
     return principal.startswith("token:") and db.execute(_USER_ROLE, (name,)).fetchone() is not None
+
+
+def is_name_in_use(db: sqlite3.Connection, name: str) -> bool:
+    """Whether a user or a token has this name."""
+    found = "SELECT 1 FROM users WHERE name = ?1 UNION ALL SELECT 1 FROM tokens WHERE name = ?1 LIMIT 1"
+    return db.execute(found, (name,)).fetchone() is not None

@@ -286,6 +286,8 @@ def apply_edit(db: sqlite3.Connection, command: Edit, context: Context) -> Resul
         return Rejected("conflict", "the room is archived: its messages can be redacted, but not edited")
     if not text:
         return Rejected("conflict", "the message is redacted; post a new one")
+    if isinstance(command.expect, str) and command.expect != text:
+        return Rejected("conflict", f"message {command.sequence} was changed meanwhile, so nothing was saved")
     if len(command.text.encode()) > len(text.encode()) and _is_full(context):
         return Rejected(
             "no_space",

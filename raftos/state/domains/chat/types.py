@@ -37,7 +37,14 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import MENTIONS_SINCE, POLICIES_SINCE, POST_MANY_SINCE, REOPEN_SINCE, ROOM_CHANGES_SINCE
+from raftos.levels import (
+    EDIT_CONDITIONS_SINCE,
+    MENTIONS_SINCE,
+    POLICIES_SINCE,
+    POST_MANY_SINCE,
+    REOPEN_SINCE,
+    ROOM_CHANGES_SINCE,
+)
 from raftos.state import features
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
@@ -130,7 +137,7 @@ def _check_fields(request: Command | Query) -> None:
             continue
         if name in _NUMBERS:
             check_number(name, value, *_NUMBERS[name])
-        elif name == "text":
+        elif name in {"text", "expect"}:
             _check_text(value)
         else:
             check_name(name, value, MAX_NAME_BYTES)
@@ -237,7 +244,7 @@ class Edit(Command, frozen=True, tag="chat.edit"):
     """Edit a message's text; its sequence number and time are unchanged.
 
     Rejected with `not_found` when the message does not exist, `denied` when another user sent it, `conflict`
-    when it is redacted or its room archived.
+    when it is redacted, its room is archived or `expect` does not hold.
     """
 
     room: Room
@@ -245,6 +252,11 @@ class Edit(Command, frozen=True, tag="chat.edit"):
     text: Text
     sender: Sender
     login: Login = msgspec.UNSET
+    expect: Annotated[
+        str | msgspec.UnsetType,
+        described("Only if the message now has this text."),
+        features.since(EDIT_CONDITIONS_SINCE),
+    ] = msgspec.UNSET
 
     validate = _check_fields
 

@@ -58,7 +58,11 @@ async function saveEdit(draft) {
     if (editDraft(room)?.sequence === sequence) store({ ...editDraft(room), original: current.text });
     throw new Error(`#${sequence} was changed meanwhile. Save again to replace it.`);
   }
-  await commandAs(sender, "chat/edit", { room, sequence, text, sender });
+  const edit = { room, sequence, text, sender };
+  await commandAs(sender, "chat/edit", { ...edit, expect: current?.text }).catch((error) => {
+    if (error.code !== "not_enabled") throw error;
+    return commandAs(sender, "chat/edit", edit); // During a rolling upgrade, only the read above checks.
+  });
   if (editDraft(room) === draft) remove(draft);
 }
 
