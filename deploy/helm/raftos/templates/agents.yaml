@@ -5,15 +5,16 @@
 {{- $needsShm := true }}
 {{- range $agent.extraVolumeMounts }}{{ if eq (clean .mountPath) "/dev/shm" }}{{ $needsShm = false }}{{ end }}{{ end }}
 {{- /* The agent offers the memory that its pod requests, unless `extraEnv` gives an amount. */}}
-{{- $offer := dict "name" "RAFTOS_RESOURCES" "value" "" }}
-{{- $extraEnv := list }}
-{{- range $agent.extraEnv }}
-{{- if eq .name $offer.name }}{{ $offer = deepCopy . }}{{ else }}{{ $extraEnv = append $extraEnv . }}{{ end }}
+{{- $extraEnv := $agent.extraEnv | default list | deepCopy }}
+{{- $offer := dict }}
+{{- range $extraEnv }}{{ if eq .name "RAFTOS_RESOURCES" }}{{ $offer = . }}{{ end }}{{ end }}
+{{- if not $offer }}
+{{- $offer = dict "name" "RAFTOS_RESOURCES" }}
+{{- $extraEnv = prepend $extraEnv $offer }}
 {{- end }}
 {{- if not (or $offer.valueFrom (regexMatch `(^|,)\s*memory\s*=|^\s*\{` ($offer.value | default ""))) }}
 {{- $_ := set $offer "value" (list $offer.value "memory=$(POD_MEMORY)" | compact | join ",") }}
 {{- end }}
-{{- $extraEnv = append $extraEnv $offer }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -58,9 +59,7 @@ spec:
             - name: POD_MEMORY
               valueFrom:
                 resourceFieldRef: {resource: requests.memory, divisor: "1"}
-            {{- with $extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- toYaml $extraEnv | nindent 12 }}
           readinessProbe:
             exec:
               command: [sh, -c, 'test -e "${RAFTOS_READY_FILE:-/}"']
