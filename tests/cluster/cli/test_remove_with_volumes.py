@@ -28,6 +28,7 @@ def test_node_with_volumes_is_removed_only_by_force(tmp_path):
             with pytest.raises(Conflict, match="volume move"):
                 client.machines.forget(holder.name)
             assert len(client.members.show().items) == 2
+        cluster.forgive("was removed from the cluster")
         forced = cluster.cli("node", "remove", holder.id, "--yes", "--force")
         assert forced.exit_code == 0, forced.stderr
         assert "these volumes exist only on" in forced.stderr
