@@ -1,4 +1,4 @@
-"""Finds mount points in a directory tree, because deleting the tree would empty their filesystems."""
+"""Reads Linux's mount table, which also has the bind mounts that `os.path.ismount` misses."""
 
 from __future__ import annotations
 
@@ -7,20 +7,56 @@ import os
 import re
 from collections.abc import Iterable
 from pathlib import Path
+from typing import NamedTuple
 
 MOUNT_TABLE = Path("/proc/self/mountinfo")
 
 
+class _Mount(NamedTuple):
+    """The first fields of a line of proc_pid_mountinfo(5)."""
+
+    id: bytes
+    parent: bytes
+    device: bytes
+    root: bytes
+    """The directory of the filesystem that appears at `point`."""
+    point: bytes
+
+
 def require_no_mount(root: str | Path, allowed: Iterable[Path] = ()) -> None:
-    """Raise OSError if a filesystem is mounted in a tree, other than exactly at an `allowed` path."""
+    """Raise OSError if a filesystem is mounted in a tree, other than exactly at an `allowed` path.
+
+    Deleting the tree would empty that filesystem.
+    """
     if Path(root).is_symlink():  # A deletion does not follow it.
         return
     prefix = _resolved(root) + b"/"
     exempt = set(map(_resolved, allowed))
-    for line in MOUNT_TABLE.read_bytes().split(b"\n")[:-1]:
-        point = re.sub(rb"\\([0-7]{3})", lambda escape: bytes([int(escape[1], 8)]), line.split(b" ")[4])
+    for *_, point in _mounts():
         if (point + b"/").startswith(prefix) and point not in exempt:
             raise OSError(errno.EBUSY, f"{os.fsdecode(point)} is a mount point; unmount it")
+
+
+def mount_points() -> set[bytes]:
+    """Return the mount points, except of directories that are bound onto themselves. Raises OSError."""
+    mounts = {mount.id: mount for mount in _mounts()}
+    return {mount.point for mount in mounts.values() if not _is_self_bound(mount, mounts.get(mount.parent))}
+
+
+def _is_self_bound(mount: _Mount, parent: _Mount | None) -> bool:
+    if parent is None or parent.device != mount.device:
+        return False
+    covered = os.path.join(parent.root, os.path.relpath(mount.point, parent.point))  # noqa: PTH118 - bytes
+    return os.path.normpath(covered) == mount.root
+
+
+def _mounts() -> list[_Mount]:
+    lines = MOUNT_TABLE.read_bytes().split(b"\n")[:-1]
+    return [_Mount(*map(_unescaped, line.split(b" ")[: len(_Mount._fields)])) for line in lines]
+
+
+def _unescaped(field: bytes) -> bytes:
+    return re.sub(rb"\\([0-7]{3})", lambda escape: bytes([int(escape[1], 8)]), field)
 
 
 def _resolved(path: str | Path) -> bytes:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from raftos.client.files.dir_sync import place
 from raftos.client.files.dir_sync.engine import Sync
 from raftos.errors import RaftosError
 from tests.trees import read, write
@@ -197,10 +198,12 @@ def test_upload_of_a_rebuilt_directory_deletes(sync):
 
 @pytest.mark.root
 @pytest.mark.parametrize("point", ["work", "work/site", "work/site/disk"])
+@pytest.mark.parametrize("kind", ["--types=tmpfs", "--bind"])
 @pytest.mark.parametrize(("option", "override"), [("--both", "--force"), ("--delete", "--max-delete 9")])
-def test_unmounted_disk_deletes_nothing(sync, raftos, point, option, override):
+def test_unmounted_disk_deletes_nothing(sync, raftos, kind, point, option, override):
     write({"work/site/disk/stray": "stray"})
-    subprocess.run(["mount", "-t", "tmpfs", "disk", point], check=True)
+    Path("disk").mkdir()
+    subprocess.run(["mount", kind, "disk", point], check=True)
     try:
         write({"work/site/disk/data": "data", "work/site/top": "top"})
         sync(f"{option} work/site /site")
@@ -213,6 +216,46 @@ def test_unmounted_disk_deletes_nothing(sync, raftos, point, option, override):
     sync(f"{option} {override} work/site /site")
     Path("work/site/disk/stray").rename("work/site/disk/kept")
     assert "1 deleted" in sync(f"{option} work/site /site").stdout
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("point", ["ann", "ann/sub"])
+def test_directory_that_is_bound_onto_itself_is_the_same(sync, point):
+    """Systemd does that for `ReadWritePaths`."""
+    Path("ann/sub/c").unlink()
+    subprocess.run(["mount", "--bind", point, point], check=True)
+    try:
+        assert "1 deleted" in sync("--both ann /proj").stdout
+    finally:
+        subprocess.run(["umount", point], check=True)
+
+
+@pytest.fixture
+def birth_times(tmp_path):
+    if place.birth_time(tmp_path) is None:
+        pytest.skip("needs a filesystem with birth times")
+
+
+@pytest.mark.usefixtures("birth_times")
+@pytest.mark.parametrize("command", ["--delete moved /proj", "--down --delete /proj moved"])
+def test_renamed_directory_keeps_the_changes_in_the_destination(sync, raftos, command):
+    write({"bob/plan.md": "by bob", "bob/new": "new", "ann/plan.md": "by ann", "ann/other": "other"})
+    sync("ann /proj")
+    Path("bob").rename("moved")
+    sync(f"--dry-run {command}", 1)
+    assert "plan.md" in sync(command, 1).stderr
+    assert raftos("fs", "cat", "/proj/plan.md", "/proj/other").stdout == "by annother"
+    assert read("moved").items() >= {"plan.md": "by bob", "new": "new"}.items()
+
+
+@pytest.mark.usefixtures("birth_times")
+def test_two_way_sync_follows_a_renamed_directory_and_no_other(sync):
+    for old, new, name in [("ann", "moved", "plan.md"), ("moved", "ann", "budget.md")]:
+        Path(old).rename(new)
+        write({f"{name}-dir/sub/c": "c"})
+        assert "0 deleted" in sync(f"--both {name}-dir /proj").stdout
+        Path(new, name).unlink()
+        assert "1 deleted" in sync(f"--both {new} /proj").stdout
 
 
 @pytest.mark.parametrize("side", ["local", "stored"])

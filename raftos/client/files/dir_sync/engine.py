@@ -132,7 +132,10 @@ class Sync:
         cluster = await self._core.ask(MEMBERS, ShowMembers())
         folder = options.remote.rstrip("/")
         self._record = Record(options.local, folder, cluster=cluster.cluster, cluster_id=cluster.cluster_id)
-        recorded = await asyncio.to_thread(self._record.read, scope) if self._is_recorded else None
+        recorded = None
+        if self._is_recorded:
+            await asyncio.to_thread(self._record.follow_rename, options.local, is_dry_run=options.dry_run)
+            recorded = await asyncio.to_thread(self._record.read, scope)
         if recorded is None and scope is not None:
             raise NeedsWholeTree
         # A restore may rename the cluster. But one directory is often uploaded to several clusters.

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from raftos.client.files.dir_sync.decision import FOLDER, UNSEEN, Seen
-from raftos.client.files.dir_sync.place import Place
+from raftos.client.files.dir_sync.place import Place, has_moved_to
 from raftos.client.files.dir_sync.types import ConflictCopy
 from raftos.client.files.hash_cache import cache_file, make_cache_folder
 from raftos.client.files.trees import is_within, lineage
@@ -64,6 +64,22 @@ class Record:
         self.place: Place | None = None
         """Where the directory was. `read` sets it, and `write` stores it."""
 
+    def follow_rename(self, directory: Path, *, is_dry_run: bool) -> None:
+        """Take over the record that a directory had under its former path, unless it has one."""
+        if self._file.exists() or not directory.exists():
+            return
+        for file in self._file.parent.glob(f"*-{self._file.name.partition('-')[2]}"):
+            place = _place_in(file)
+            if place is None or not has_moved_to(place, directory):
+                continue
+            if is_dry_run:
+                self._file = file
+            else:
+                with suppress(FileNotFoundError):
+                    file.with_suffix(".conflicts").rename(self._conflicts_file)
+                file.rename(self._file)
+            return
+
     def read(self, scope: Collection[str] | None = None) -> dict[str, Seen] | None:
         """Return all entries, or those at, above and below the names in `scope`. None without a record."""
         if not self._file.exists():
@@ -74,8 +90,7 @@ class Record:
                     raise _DamagedError  # noqa: TRY301 - a query can return nonsense without an error
                 rows = db.execute(_SELECT) if scope is None else _rows_around(db, scope)
                 entries = {row[0].decode(*_ENCODING): Seen(*row[1:]) for row in rows}
-                for (encoded,) in db.execute("SELECT encoded FROM place"):
-                    self.place = msgspec.msgpack.decode(encoded, type=Place)
+                self.place = _read_place(db)
                 return entries
         except (_DamagedError, AttributeError, TypeError, UnicodeError, *UNDECODABLE):
             self._is_damaged = True
@@ -144,6 +159,20 @@ class Record:
             if getattr(error, "sqlite_errorname", "").startswith(_NOT_DAMAGE):
                 raise _unusable(self._file, str(error)) from error
             raise _DamagedError(f"the sync's record {self._file} is damaged ({error}); delete it") from error
+
+
+def _read_place(db: sqlite3.Connection) -> Place | None:
+    row = db.execute("SELECT encoded FROM place").fetchone()
+    return None if row is None else msgspec.msgpack.decode(row[0], type=Place)
+
+
+def _place_in(file: Path) -> Place | None:
+    """Return the place in another directory's record; None if that is unreadable."""
+    import sqlite3
+
+    with suppress(sqlite3.Error, TypeError, *UNDECODABLE), closing(sqlite3.connect(file)) as db:
+        return _read_place(db)
+    return None
 
 
 def _rows_around(db: sqlite3.Connection, scope: Collection[str]) -> sqlite3.Cursor:
