@@ -119,6 +119,14 @@ def test_slurm_array_must_become_an_array(line):
 
 
 @pytest.mark.skipif(not shutil.which("git"), reason="needs git")
+def test_project_outside_git_need_not_name_the_leftovers_of_tools(caplog):
+    leftovers = [".DS_Store", "src/.DS_Store", "src/app.egg-info/PKG-INFO", ".coverage", ".idea/misc.xml"]
+    write({"job.sh": "", ".gitignore": "\n".join(leftovers), **dict.fromkeys(leftovers, "")})
+    Package("job.sh", project=".")
+    assert not caplog.text
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 def test_project_outside_git_needs_its_ignored_files_named(caplog):
     write({"job.sh": "", "data/a.csv": "", "data/b.csv": "", "a.log": "", ".gitignore": "data\n*.log\n"})
     with pytest.raises(InvalidInput, match=r"a\.log, data/a"):
