@@ -369,3 +369,24 @@ def test_steps_get_a_triggers_events_without_staging_them(ann, home, tmp_path):
     ann.triggers.remove("nightly")
     ann.files.get_tree("/.jobs/ann/staged", tmp_path / "staged")
     assert not [path for path in (tmp_path / "staged").iterdir() if b"private name" in path.read_bytes()]
+
+
+def test_group_with_an_output_folder_is_not_cancelled_for_an_early_answer(ann, cli, home):
+    write({"job.sh": "touch $RAFTOS_OUTPUT/$RAFTOS_TASK_INDEX"})
+    run = ("run", "job.sh", "--together", "2", "--cpu", "0.1", "--output-to", home)
+    before = [row.id for row in ann.tasks.submissions()]
+    assert cli(*run, "--need", "1").exit_code == 2
+    assert [row.id for row in ann.tasks.submissions()] == before
+    job = json.loads(cli(*run, "-d", "-o", "json").stdout)["id"]
+    with pytest.raises(InvalidInput, match="all its tasks"):
+        ann.jobs.gather(job, need=1)
+    ann.jobs.gather(job, need="all")
+    assert [entry.name for entry in ann.files.ls(home)] == ["0", "1"]
+
+
+def test_retry_of_a_group_does_not_suggest_reuse(ann, cli):
+    write({"job.sh": "exit 1"})
+    job = ann.jobs.submit("job.sh", together=2, cpu=0.1).id
+    ann.tasks.wait(job)
+    assert "repeat `raftos run`." in cli("task", "retry", job).stderr
+    ann.tasks.wait(job)
