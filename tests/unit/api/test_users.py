@@ -423,3 +423,27 @@ def test_transfer_of_an_admins_work_needs_an_isolated_node(tmp_path):
         assert (await admin.services.show("wiki")).state != "suspended"
 
     run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("policy", ["team", "unrestricted"])
+def test_new_holder_of_a_name_cannot_change_earlier_messages_until_it_inherits(tmp_path, policy):
+    async def scenario(api, admin):
+        await admin.chat.create("room")
+        await admin.access.set_policy("team", write=["chat:room"])
+        async with user(api, admin, "ann") as first:
+            await admin.access.attach_policy(policy, "user:ann")
+            await first.chat.send_many("room", ["approved", "a leaked password"])
+        await admin.access.remove_user("ann")
+        async with user(api, admin, "ann") as second:
+            await admin.access.attach_policy(policy, "user:ann")
+            own = await second.chat.send("room", "helo")
+            await second.chat.edit("room", own.sequence, "hello")
+            await assert_denied(
+                [lambda: second.chat.edit("room", 1, "rejected"), lambda: second.chat.redact("room", 1)]
+            )
+            await admin.chat.redact("room", 2, sender="ann")
+            assert [each.text async for each in admin.chat.history("room")] == ["approved", "", "hello"]
+            await admin.access.transfer_removed("ann", "ann")
+            await second.chat.edit("room", 1, "approved twice")
+
+    run(tmp_path, scenario)

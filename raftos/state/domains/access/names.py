@@ -43,6 +43,8 @@ class RemovedUser(NamedTuple):
     """That holder's policies."""
     withheld: tuple[str, ...] = ()
     """Compiled prefixes, as in `Grants`."""
+    reused_revision: int = 0
+    """When the current holder was created: earlier chat messages are not its own. 0 once it has inherited."""
 
 
 _decode = msgspec.msgpack.Decoder(RemovedUser).decode
@@ -58,8 +60,9 @@ def removed(db: sqlite3.Connection, name: str) -> RemovedUser | None:
 
 def save(db: sqlite3.Connection, name: str, record: RemovedUser) -> None:
     """Store the record of a removed user's name."""
+    fields = record if record.reused_revision else record[:-1]  # Levels up to 12 do not store that field.
     db.execute(
-        "REPLACE INTO removed_users (name, record) VALUES (?, ?)", (name, msgspec.msgpack.encode(record))
+        "REPLACE INTO removed_users (name, record) VALUES (?, ?)", (name, msgspec.msgpack.encode(fields))
     )
 
 

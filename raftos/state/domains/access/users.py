@@ -6,7 +6,13 @@ import sqlite3
 
 import msgspec
 
-from raftos.levels import DISABLED_USERS_SINCE, POLICIES_SINCE, TEAMS_SINCE, TOKEN_NAMES_SINCE
+from raftos.levels import (
+    DISABLED_USERS_SINCE,
+    NAME_REUSE_SINCE,
+    POLICIES_SINCE,
+    TEAMS_SINCE,
+    TOKEN_NAMES_SINCE,
+)
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
@@ -120,7 +126,9 @@ def apply_put(db: sqlite3.Connection, command: PutUser, context: Context) -> Res
         former_tokens.pass_name_to_user(db, name, context)
         if earlier := names.removed(db, name):
             prefixes = policies.name_prefixes(db, name, policies.all_names(db))
-            names.save(db, name, earlier._replace(withheld=_withheld(db, name, prefixes)))
+            withheld = _withheld(db, name, prefixes)
+            revision = context.revision if context.level >= NAME_REUSE_SINCE else 0
+            names.save(db, name, earlier._replace(withheld=withheld, reused_revision=revision))
     if command.logout:
         _delete_tokens(db, name, context)
     _, old_password = known or (None, None)
@@ -186,6 +194,9 @@ def apply_release_name(db: sqlite3.Connection, command: ReleaseName, context: Co
     if earlier := names.removed(db, command.name):
         withheld = _withheld(db, command.name, earlier.withheld, inherit=command.inherit)
         holder = earlier.former if command.inherit else earlier.holder
-        names.save(db, command.name, earlier._replace(holder=holder, withheld=withheld))
+        revision = 0 if command.inherit else earlier.reused_revision
+        names.save(
+            db, command.name, earlier._replace(holder=holder, withheld=withheld, reused_revision=revision)
+        )
         context.counts[CHANGES] += 1
     return Ok(read(db, command.name))

@@ -262,3 +262,13 @@ def _trims_of(room: str, trimmed: int, through: int) -> Iterator[Command]:
     """Yield the commands that delete a room's messages after `trimmed`, up to `through`, in batches."""
     for first in range(trimmed, through, MAX_TRIM)[:MAX_STEPS]:
         yield Trim(room, min(first + MAX_TRIM, through) + 1)
+
+
+def posted_revision(db: sqlite3.Connection, room: str, sequence: int) -> int | None:
+    """Return the revision at which a message was posted, or None if it does not exist."""
+    row = db.execute(
+        "SELECT revision FROM chat_rooms JOIN chat_messages ON chat_messages.room = number "
+        "WHERE chat_rooms.room = ? AND sequence = ?",
+        (room, sequence),
+    ).fetchone()
+    return row[0] if row else None
