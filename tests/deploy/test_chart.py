@@ -343,6 +343,13 @@ def test_agents_offer_the_memory_that_they_request(values, offered):
     assert len(found) == len(container(agents)["env"])
 
 
+def test_request_that_covers_only_the_agent_does_not_limit_its_tasks():
+    """`helm upgrade --reuse-values` keeps this request, and running services must still find a node."""
+    rendered = chart("agents=true", "agent.resources.requests.memory=128Mi")
+    agents = named(parsed(rendered), "DaemonSet", "raftos-agent")
+    assert "RAFTOS_RESOURCES" not in [each["name"] for each in container(agents)["env"]]
+
+
 def test_agents_keep_their_own_shared_memory():
     volume = "agent.extraVolumes[0].name=shm,agent.extraVolumes[0].emptyDir.medium=Memory"
     mount = "agent.extraVolumeMounts[0].name=shm,agent.extraVolumeMounts[0].mountPath=/dev/shm"

@@ -6,6 +6,8 @@
 {{- range $agent.extraVolumeMounts }}{{ if eq (clean .mountPath) "/dev/shm" }}{{ $needsShm = false }}{{ end }}{{ end }}
 {{- /* The agent offers the memory that its pod requests, unless `extraEnv` gives an amount. */}}
 {{- $extraEnv := $agent.extraEnv | default list | deepCopy }}
+{{- /* The agent itself needs 128Mi, so that request, which `--reuse-values` can keep, is no offer. */}}
+{{- if ne (toString (($agent.resources).requests).memory) "128Mi" }}
 {{- $offer := dict }}
 {{- range $extraEnv }}{{ if eq .name "RAFTOS_RESOURCES" }}{{ $offer = . }}{{ end }}{{ end }}
 {{- if not $offer }}
@@ -14,6 +16,7 @@
 {{- end }}
 {{- if not (or $offer.valueFrom (regexMatch `(^|,)\s*memory\s*=|^\s*\{` ($offer.value | default ""))) }}
 {{- $_ := set $offer "value" (list $offer.value "memory=$(POD_MEMORY)" | compact | join ",") }}
+{{- end }}
 {{- end }}
 apiVersion: apps/v1
 kind: DaemonSet
@@ -59,7 +62,9 @@ spec:
             - name: POD_MEMORY
               valueFrom:
                 resourceFieldRef: {resource: requests.memory, divisor: "1"}
-            {{- toYaml $extraEnv | nindent 12 }}
+            {{- with $extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           readinessProbe:
             exec:
               command: [sh, -c, 'test -e "${RAFTOS_READY_FILE:-/}"']
