@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import stat
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
@@ -16,7 +17,7 @@ import msgspec
 
 from raftos.common.cold_record import load_record
 from raftos.common.durable import make_folder, sync_folder, write_json
-from raftos.config import Config, load, load_agent, task_directories
+from raftos.config import AgentConfig, Config, load, load_agent, task_directories
 from raftos.config.env import apply_overrides
 from raftos.encryption import fscrypt, tree
 from raftos.encryption.key_source import KeySource
@@ -60,6 +61,7 @@ def enable(
         key_id, *_ = [fscrypt.add_key(storage.data.parent, key) for key in keys]
         config = load_agent(config_file) or load(config_file)
         outside = outside_directories(config, keys[0])
+        _reject_stranded_homes(apply_overrides(config), outside)
         if release_jobs:
             release_jobs(task_directories(apply_overrides(config)).work)
         # Also if tasks are turned off now: the previous data key is about to be dropped.
@@ -88,6 +90,20 @@ def enable(
             storage.protect(log)
         write_json(storage.keyring_file, finished)
     return Converted(str(storage.data), bool(pending), storage.warnings(config_file, config))
+
+
+def _reject_stranded_homes(config: Config | AgentConfig, converted: tuple[Path, ...]) -> None:
+    """Raise Conflict if the homes and volumes from before a change of settings would stay in plaintext."""
+    current = task_directories(config).homes
+    default = task_directories(msgspec.structs.replace(config, task_dir=None, task_home_dir=None)).homes
+    for homes in (current, default):
+        if not homes.is_dir() or fscrypt.key_id_of(homes):
+            continue
+        if any(homes.resolve() == each.resolve() for each in converted):
+            continue
+        if any(stat.S_ISREG(status.st_mode) for _, status in tree.entries(homes)):
+            remedy = f"move its contents into {current}" if converted else "turn tasks on"
+            raise Conflict(f"the homes and volumes in {homes} would stay unencrypted; {remedy}, or delete it")
 
 
 def _cold_directories(data: Path, former: list[Path], cold_dir: str | None) -> tuple[Path, ...]:

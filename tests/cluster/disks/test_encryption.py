@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import random
+import shutil
 import signal
 import subprocess
 import sys
@@ -11,13 +12,14 @@ import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
+import msgspec
 import psutil
 import pytest
 from click.testing import CliRunner
 
 from raftos.agent.job_directories import JobDirectories, RootSettings
 from raftos.client import AsyncClient
-from raftos.config import task_directories
+from raftos.config import save, task_directories
 from raftos.config.env import apply_overrides
 from raftos.encryption import fscrypt, tree
 from raftos.host import retained
@@ -130,6 +132,25 @@ def test_conversion_leaves_no_directory_of_an_interrupted_job(node, tmp_path):
     (job / "secret").touch()
     cli("encryption", "enable", "--key-file", key_file(tmp_path))
     assert not any(job.parent.iterdir())
+
+
+@pytest.mark.parametrize("has_tasks", [True, False])
+def test_conversion_leaves_no_volume_behind(node, tmp_path, monkeypatch, has_tasks):
+    """The node ran without `task_dir`, which is set now because /var/lib cannot be encrypted."""
+    monkeypatch.setattr("raftos.config.LASTING_DIR", tmp_path)
+    homes = task_directories(apply_overrides(node.config())).homes
+    former = tmp_path / homes.name
+    (former / "volumes").mkdir(parents=True)
+    (former / "volumes" / "table").write_text("rows")
+    if not has_tasks:
+        save(node.config_file, msgspec.structs.replace(node.config(), tasks=False))
+    assert str(former) in cli("encryption", "enable", "--key-file", key_file(tmp_path), code=4)
+    assert not fscrypt.key_id_of(node.data)
+    save(node.config_file, msgspec.structs.replace(node.config(), tasks=True))
+    shutil.move(former, homes)
+    cli("encryption", "enable", "--key-file", key_file(tmp_path))
+    assert fscrypt.key_id_of(homes / "volumes")
+    assert (homes / "volumes" / "table").read_text() == "rows"
 
 
 @pytest.mark.parametrize("encrypted", [True, False])
