@@ -1,5 +1,6 @@
 """The paths and times that a job finds when it resumes on a local cluster."""
 
+import os
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,8 @@ cp $RAFTOS_CHECKPOINT/* $RAFTOS_OUTPUT
 
 def start_first_attempt(client, **options):
     write({"job.sh": REPORT, "in/data": ""})
+    for time_s, name in enumerate(["job.sh", "in", "in/data"], 1_700_000_000):
+        os.utime(name, (time_s, time_s))
     job = client.jobs.submit("job.sh", **options).id
     wait_until("it has a checkpoint", lambda: getattr(client.jobs.checkpoint(job), "attempt", None), 60)
     return job
@@ -36,7 +39,7 @@ def test_retried_job_has_the_same_paths_and_input_times(node, options):
     assert "another path" not in ran.stderr
     assert read("out")["1"] == read("out")["2"]
     work, _, _, *times = read("out")["1"].splitlines()
-    assert times == [times[0]] * 3
+    assert times[0] < times[1] < times[2]
     wait_until("it is removed", lambda: not any(Path(work).parents[1].iterdir()))
 
 

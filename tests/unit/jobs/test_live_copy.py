@@ -187,6 +187,8 @@ import random, sqlite3, sys, time
 db = sqlite3.connect("db")
 db.execute(f"PRAGMA journal_mode = {sys.argv[1]}")
 db.execute("PRAGMA synchronous = OFF")
+# The files stay small, so that even a busy machine copies one between two writes.
+db.execute("PRAGMA wal_autocheckpoint = 100")
 db.executescript("CREATE TABLE accounts (amount); CREATE TABLE moves (key); CREATE INDEX keys ON moves (key)")
 db.executemany("INSERT INTO accounts VALUES (?)", [[0]] * 20_000)
 db.commit()
@@ -197,6 +199,7 @@ while True:
         account = random.randint(1, 20_000)
         db.execute("UPDATE accounts SET amount = amount + ? WHERE rowid = ?", (amount, account))
     db.execute("INSERT INTO moves VALUES (?)", [random.randbytes(500)])
+    db.execute("DELETE FROM moves WHERE rowid < last_insert_rowid() - 200")
     db.commit()
     time.sleep(random.expovariate(200))
 """
