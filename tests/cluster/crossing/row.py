@@ -36,7 +36,7 @@ class Row(ExitStack):
             self.work[kind] = self.enter_context(kind(self._site, self._event, self.client, folder))
             self.work[kind].start()
         self.wait_for_progress("at the start")
-        assert not self.failures
+        assert not self.failures, "\n".join(self.failures)
 
     def _keep_output(self, folder):
         large = shutil.ignore_patterns("target", "mounted")

@@ -46,7 +46,7 @@ class Site:
         self.programs = programs
         """The directory of a `raftos` that tasks can run."""
         self.installation = installation
-        """The version in which nodes start. Clients always have the current one."""
+        """The version in which nodes start. Clients have the current one, except the training job's."""
 
     @property
     def dev(self):

@@ -51,12 +51,12 @@ class Work(ExitStack):
         file.chmod(0o666)
         return file
 
-    def spawn(self, line, stdin=subprocess.DEVNULL):
+    def spawn(self, line, stdin=subprocess.DEVNULL, program="raftos"):
         """Start a command of ann's. Its `output` and `errors` are files."""
         output, errors = (self.folder / f"{len(self._commands)}.{kind}" for kind in ("out", "err"))
         with output.open("w") as stdout, errors.open("w") as stderr:
             process = subprocess.Popen(
-                ["raftos", *shlex.split(line)], env=self.site.environment("ann"), cwd=self.folder,
+                [str(program), *shlex.split(line)], env=self.site.environment("ann"), cwd=self.folder,
                 stdin=stdin, stdout=stdout, stderr=stderr, bufsize=0,
             )  # fmt: skip
         process.output = output
