@@ -37,7 +37,7 @@ def rotated_secret(site, row):
     task_token = outside.write("token", "")
     outside.write("idle.py", IDLE_JOB)
     outside.write("idle.sh", f"PYTHONPATH={site.programs}/packages {SYSTEM_PYTHON} idle.py {outside.folder}")
-    idle_job = outside.spawn(f"run idle.sh --input idle.py {SMALL}")
+    idle_job = outside.spawn(f"run idle.sh --input idle.py --access user {SMALL}")
     site.run("ann", f"service run {SERVICE} {SMALL} --access user --tls --check none --wait -- sleep 9999")
     row.callback(row.client.services.remove, SERVICE)
     wait_until("the idle job has connected", task_token.read_text, 90)
