@@ -55,13 +55,19 @@ _OPTIONS = {
 
 
 def seeds_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options in VARIABLES, `--bootstrap`, `--paused` and `--tasks` to a command."""
+    """Add the options in VARIABLES, `--bootstrap`, `--paused`, `--plaintext` and `--tasks` to a command."""
     command = click.option(
         "--bootstrap/--no-bootstrap",
         default=True,
         envvar="RAFTOS_BOOTSTRAP",
         show_envvar=True,
         help="With --seeds: whether empty seeds may create or restore a cluster.  [default: they may]",
+    )(command)
+    command = click.option(
+        "--plaintext",
+        is_flag=True,
+        envvar="RAFTOS_RESTORE_PLAINTEXT",
+        help="With --restore-from: allow an encrypted cluster's data to be stored unencrypted.",
     )(command)
     command = click.option(
         "--paused",
@@ -85,16 +91,22 @@ def seeds_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
-def restore_of(given: Mapping[str, str | None], *, has_seeds: bool, paused: bool) -> Restore | None:
+def restore_of(
+    given: Mapping[str, str | None], *, has_seeds: bool, paused: bool, plaintext: bool
+) -> Restore | None:
     """Return the restore settings, or None without --restore-from. Raises InvalidInput."""
     backup_id = given["restore_id"] or None
     file = given["restore_passphrase_file"] or None
     if target := given["restore_from"]:
         if not has_seeds:
             raise InvalidInput("--restore-from needs --seeds; without them, use `raftos backup restore`")
-        return Restore(target=target, backup_id=backup_id, passphrase_file=file, paused=paused)
-    if backup_id or file or paused:
-        raise InvalidInput("--restore-id, --restore-passphrase-file and --paused need --restore-from")
+        return Restore(
+            target=target, backup_id=backup_id, passphrase_file=file, paused=paused, plaintext=plaintext
+        )
+    if backup_id or file or paused or plaintext:
+        raise InvalidInput(
+            "--restore-id, --restore-passphrase-file, --paused and --plaintext need --restore-from"
+        )
     return None
 
 

@@ -57,7 +57,9 @@ class _Batch(NamedTuple):
     size_bytes: int
 
 
-def create(repository: Repository, source: Source, progress: Progress) -> Backup:
+def create(
+    repository: Repository, source: Source, progress: Progress, *, encrypted_at_rest: bool = False
+) -> Backup:
     """Add a backup to a locked repository. After an interruption the next one reuses the packs written."""
 
     def repairing(_done_bytes: int, _total_bytes: int) -> None:
@@ -67,7 +69,7 @@ def create(repository: Repository, source: Source, progress: Progress) -> Backup
         index.verify_suspects(repairing)
         writer = PackWriter(repository, index)
         try:
-            manifest = _copy(repository, index, writer, source, progress)
+            manifest = _copy(repository, index, writer, source, progress, encrypted_at_rest=encrypted_at_rest)
         except TargetError:  # Probably full: give the space back.
             with suppress(TargetError):
                 for pack in writer.written:
@@ -84,7 +86,13 @@ def create(repository: Repository, source: Source, progress: Progress) -> Backup
 
 
 def _copy(
-    repository: Repository, index: ChunkIndex, writer: PackWriter, source: Source, progress: Progress
+    repository: Repository,
+    index: ChunkIndex,
+    writer: PackWriter,
+    source: Source,
+    progress: Progress,
+    *,
+    encrypted_at_rest: bool,
 ) -> Manifest:
     missing: list[str] = []
     with scratch_file() as snapshot:
@@ -126,6 +134,7 @@ def _copy(
         secrets=catalog.secrets,
         has_store_key=bool(wanted) and wanted <= exported.keys.keys(),
         suspect=catalog.header.is_disputed,
+        encrypted_at_rest=encrypted_at_rest,
     )
     return Manifest(backup, repository.next_sequence(), names, exported.keys, exported.output_keys)
 

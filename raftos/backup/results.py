@@ -46,6 +46,8 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     It is not `complete` if no member had some contents; `missing` names up to 1,000 affected file versions.
     Without `has_store_key`, its `secrets` are locked after a restore under another cluster secret.
     It is `suspect` if the members had different states, and it is unknown whether this one is right.
+    `encrypted` describes the target. `encrypted_at_rest` means that a member's disk was encrypted; a backup
+    from before 0.12.0 does not record that.
     """
 
     id: str
@@ -62,6 +64,7 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     secrets: int = 0
     has_store_key: bool = False
     suspect: bool = False
+    encrypted_at_rest: bool = False
 
 
 class Verification(msgspec.Struct, frozen=True):

@@ -1,11 +1,17 @@
-"""The check that keeps a backup or a snapshot from undoing the members' encryption at rest."""
+"""The checks that keep a backup, a snapshot or a restore from undoing the members' encryption at rest."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from raftos.backup.results import Backup
 from raftos.client.cluster_status import fetch_status
 from raftos.client.core import Core
 from raftos.client.machines import AsyncMachines
+from raftos.errors import InvalidInput
 from raftos.state.domains.agents import ENCRYPTED
+
+SET_KEY = "set RAFTOS_ENCRYPTION_KEY_FILE or RAFTOS_ENCRYPTION_KEY_COMMAND"
 
 
 async def encrypted_members(core: Core) -> list[str]:
@@ -17,3 +23,23 @@ async def encrypted_members(core: Core) -> list[str]:
         machines = await AsyncMachines(core).list(stale=True)
         encrypted |= silent & {each.name for each in machines if ENCRYPTED in each.labels}
     return sorted(encrypted)
+
+
+def reject_plaintext_restore(backup: Backup, destination: str, remedy: str) -> None:
+    """Raise InvalidInput if the backup is of an encrypted cluster. `destination` is not encrypted."""
+    if backup.encrypted_at_rest:
+        raise InvalidInput(
+            f"backup {backup.id} is of a cluster that is encrypted at rest, but {destination} would store "
+            f"its data unencrypted; {remedy}, or allow that with --plaintext"
+        )
+
+
+async def reject_plaintext_members(core: Core, backups: Iterable[Backup]) -> None:
+    """Raise InvalidInput if a backup is of an encrypted cluster, and a running member is not encrypted."""
+    sources = [each for each in backups if each.encrypted_at_rest]
+    if not sources:
+        return
+    members = [node for node in (await fetch_status(core)).nodes if node.role != "agent"]
+    names = sorted(node.name for node in members if node.encrypted is False)
+    if names:
+        reject_plaintext_restore(sources[-1], ", ".join(names), "set a key with `raftos encryption enable`")

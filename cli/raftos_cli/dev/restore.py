@@ -7,9 +7,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+from raftos.backup.results import Backup
+from raftos.client.plaintext import SET_KEY, reject_plaintext_restore
 from raftos.dev import startup
 from raftos.dev.cluster import DevCluster, is_unused
 from raftos.dev.place import Place
+from raftos.encryption.key_source import configured_source
 from raftos.errors import InvalidInput, NotFound
 from raftos_cli.common.base import Invocation
 from raftos_cli.common.current_context import announcing_context
@@ -34,6 +37,12 @@ def restore_cluster(run: Invocation, file: Path, size: int, data_dir: Path | Non
         with announcing_context(run), dev.start_timeout(run) as timeout:
             late = startup.bring_up(cluster, None, *timeout)
     dev.show_and_monitor(run, cluster, late, time.monotonic() - began, detach=detach)
+
+
+def require_key(backup: Backup) -> None:
+    """Raise InvalidInput if the backup is of an encrypted cluster, and new local members would get no key."""
+    if configured_source() is None:
+        reject_plaintext_restore(backup, "the new members", SET_KEY)
 
 
 def restore_backup(

@@ -68,6 +68,8 @@ restoreFrom:
   id: ""
   # Start no task, trigger or service. By default, only a drill is paused: a restore without `existingSecret`.
   paused: null
+  # Allow members without an encryption key, although the backup is of an encrypted cluster.
+  plaintext: false
   # A Secret with AWS_* and RAFTOS_BACKUP_PASSPHRASE.
   secretName: ""
 

@@ -25,8 +25,10 @@ from raftos.backup.results import REVOCATIONS, periodically
 from raftos.client.backup import AsyncBackup
 from raftos.client.contexts import Target
 from raftos.client.core import Core
+from raftos.client.plaintext import SET_KEY, reject_plaintext_restore
 from raftos.common.backoff import backoff
 from raftos.config import Config, Restore
+from raftos.encryption import fscrypt
 from raftos.errors import InvalidInput, NotReady, RaftosError, StartupError
 from raftos.node import offline
 from raftos.node.bootstrap.folder import Folder
@@ -47,6 +49,8 @@ def restore_state(restore: Restore, folder: Folder, config: Config) -> None:
         raise InvalidInput(f"{problem}; choose one with --restore-id")
     try:
         with repository.pinned(restore.backup_id) as manifest, tempfile.TemporaryFile() as state:
+            if not (restore.plaintext or _is_encrypted(folder.data)):
+                reject_plaintext_restore(manifest.backup, config.name, f"{SET_KEY} on every seed")
             backup = export_state(repository, manifest.backup.id, state)
             state.flush()
             folder.begin_restore(msgspec.structs.replace(restore, backup_id=backup.id))
@@ -56,6 +60,11 @@ def restore_state(restore: Restore, folder: Folder, config: Config) -> None:
     _log.warning("restored the state", backup=backup.id, reason=REVOCATIONS)
     if restored.warning:
         _log.warning("clients may be refused", reason=restored.warning)
+
+
+def _is_encrypted(data: Path) -> bool:
+    """Whether a data directory is encrypted, or will inherit another tool's encryption when it is created."""
+    return fscrypt.key_id_of(data if data.exists() else data.parent) is not None
 
 
 def start_sending_contents(restore: Restore, folder: Folder, access: Target, seeds: int) -> None:
@@ -104,6 +113,7 @@ async def _send(restore: Restore, folder: Folder, access: Target, seeds: int) ->
             restore.target,
             passphrase=read_passphrase(restore.passphrase_file),
             paused=restore.paused,
+            plaintext=True,  # `restore_state` has checked this member against the chosen backup.
             progress=periodically(
                 lambda done, total: _log.info("restoring", done_bytes=done, total_bytes=total)
             ),

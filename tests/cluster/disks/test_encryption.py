@@ -18,10 +18,11 @@ import pytest
 from click.testing import CliRunner
 
 from raftos.agent.job_directories import JobDirectories, RootSettings
-from raftos.client import AsyncClient
+from raftos.client import AsyncClient, Client
 from raftos.config import save, task_directories
 from raftos.config.env import apply_overrides
 from raftos.encryption import fscrypt, tree
+from raftos.errors import InvalidInput
 from raftos.host import retained
 from raftos.host.home import Home
 from raftos.host.ports import LOOPBACK
@@ -356,3 +357,101 @@ def test_copies_of_an_encrypted_cluster_are_plaintext_only_on_request(image, tmp
         assert "not encrypted" in cli("backup", "create", tmp_path / "plain")
         phrase = ("--passphrase-file", key_file(tmp_path, "2"))
         assert "added, encrypted" in cli("backup", "create", tmp_path / "locked", "--new-target", *phrase)
+
+
+@pytest.fixture
+def backup(image, tmp_path, monkeypatch):
+    """The target with a backup of a converted member, which has stopped. No key is set."""
+    monkeypatch.setenv("RAFTOS_BACKUP_PASSPHRASE", "sesame")
+    init()
+    cli("encryption", "enable", "--key-file", key_file(tmp_path))
+    with started(image.folder / "home" / "member"):
+        wait_ready()
+        with Client(timeout_s=30) as client:
+            client.kv.put("key", MARKERS["value"])
+            client.files.put("/large", MARKERS["large"].encode() + random.Random(1).randbytes(2**21))
+            client.backup.create(tmp_path / "target", passphrase="sesame")
+    monkeypatch.setenv("RAFTOS_HOME", str(image.folder / "new"))
+    return tmp_path / "target"
+
+
+def assert_refused(command, folder):
+    done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60)
+    assert done.returncode != 0
+    assert "RAFTOS_ENCRYPTION_KEY_FILE" in done.stderr
+    assert "--plaintext" in done.stderr
+    assert not list(folder.glob("**/data/*"))
+
+
+def apply_remedy(remedy, monkeypatch, tmp_path):
+    """Set the key, or return the option that declares plaintext."""
+    if remedy == "plaintext":
+        return ["--plaintext"]
+    monkeypatch.setenv("RAFTOS_ENCRYPTION_KEY_FILE", str(key_file(tmp_path)))
+    return []
+
+
+def assert_restored(*, is_encrypted):
+    with Client(timeout_s=30) as client:
+        assert client.files.cat("/large").startswith(MARKERS["large"].encode())
+        assert {node.encrypted for node in client.status().nodes} == {is_encrypted}
+
+
+@pytest.mark.parametrize("remedy", ["key", "plaintext"])
+def test_local_restore_is_plaintext_only_on_request(backup, image, tmp_path, monkeypatch, remedy):
+    program = Path(sys.executable).with_name("raftos")
+    restore = [program, "backup", "restore", backup, "--nodes", "2", "--detach"]
+    try:
+        assert_refused(restore, image.folder / "new")
+        subprocess.run([*restore, *apply_remedy(remedy, monkeypatch, tmp_path)], check=True, timeout=120)
+        assert_restored(is_encrypted=remedy == "key")
+    finally:
+        CliRunner().invoke(root, ["dev", "stop"])
+
+
+@pytest.mark.parametrize("remedy", ["key", "plaintext"])
+def test_restore_by_a_seed_is_plaintext_only_on_request(backup, image, tmp_path, monkeypatch, remedy):
+    folder = image.folder / "new" / "member"
+    seed = f"{LOOPBACK}:{free_port()}"
+    monkeypatch.setenv("RAFTOS_SECRET_FILE", str(key_file(tmp_path, "2")))
+    options = ["--seeds", seed, "--advertise", seed, "--listen", seed, "--restore-from", backup]
+    command = [Path(sys.executable).with_name("raftos"), "start", "--data-dir", folder, *options]
+    assert_refused(command, folder)
+    monkeypatch.setenv("RAFTOS_ENDPOINTS", f"https://{seed}")
+    with started(folder, *options, *apply_remedy(remedy, monkeypatch, tmp_path)):
+        wait_ready()
+        wait_until("the contents are sent", lambda: not (folder / "restore.json").exists(), 60)
+        assert_restored(is_encrypted=remedy == "key")
+
+
+@pytest.mark.parametrize("remedy", ["key", "plaintext"])
+def test_restore_by_hand_is_plaintext_only_on_request(backup, image, tmp_path, monkeypatch, remedy):
+    state = tmp_path / "state"
+    assert "--plaintext" in cli("backup", "restore", backup, "--state-file", state, code=2)
+    assert not list(tmp_path.glob("state*"))
+    cli("backup", "restore", backup, "--state-file", state, "--plaintext")
+    init()
+    home = Home(image.folder / "new" / "member")
+    cli("snapshot", "restore", state, "--config", home.config_file)
+    contents = ["backup", "restore", backup, "--contents-only"]
+    with started(home.folder):
+        wait_ready()
+        refusal = cli(*contents, code=2)
+        assert "raftos encryption enable" in refusal
+        assert "--plaintext" in refusal
+        with Client(timeout_s=30) as client:
+            with pytest.raises(InvalidInput):
+                client.backup.restore_contents(backup, passphrase="sesame")
+            with pytest.raises(InvalidInput):
+                client.backup.export_state(backup, state, passphrase="sesame")
+            client.backup.export_state(backup, state, passphrase="sesame", plaintext=True)
+    stored = (each.read_bytes() for each in home.data.rglob("*") if each.is_file())
+    assert not any(MARKERS["large"].encode() in each for each in stored)
+    if remedy == "key":
+        cli("encryption", "enable", "--key-file", key_file(tmp_path))
+    else:
+        contents.append("--plaintext")
+    with started(home.folder):
+        wait_ready()
+        cli(*contents)
+        assert_restored(is_encrypted=remedy == "key")

@@ -129,6 +129,7 @@ PARTIAL = [
 REJECTED = [
     ("site", "lose_ssh db1; lose_ssh db2; lose_ssh db3", "no member was reached"),
     ("site", "request restore_paused", "needs raftos_restore"),
+    ("site", "request restore_plaintext", "needs raftos_restore"),
     ("site", f"{ABANDONED}; save cluster_id; {RESTORE}; request restore_paused", "needs empty members"),
     ("reboot", "python w1 3.13", "site first"),
     ("rotate_secret", "python db2 3.13", "site first"),
@@ -314,6 +315,12 @@ def test_only_the_backup_host_reads_the_backup():
     members = arguments_of(Fleet(f"wipe db1 db2 db3; {RESTORE}").plan(), "bootstrap_member")
     assert {each["variables"]["RAFTOS_SEEDS"] for each in members.values()} == {"db2:4001,db1:4001,db3:4001"}
     assert [host for host, each in members.items() if "KEY" in each["variables"]] == ["db2"]
+
+
+@pytest.mark.parametrize(("extra", "expected"), [("", None), ("; request restore_plaintext", "true")])
+def test_restore_is_plaintext_only_on_request(extra, expected):
+    members = arguments_of(Fleet(f"{DRILL}{extra}").plan(), "bootstrap_member")
+    assert {each["variables"].get("RAFTOS_RESTORE_PLAINTEXT") for each in members.values()} == {expected}
 
 
 def test_secret_of_stopped_members_is_not_saved():

@@ -17,6 +17,7 @@ REQUESTS = {
     "create": {"site"},
     "restore": {"site"},
     "restore_paused": {"site"},
+    "restore_plaintext": {"site"},
     "new_target": {"site"},
     "enable_level": {"site"},
     "remove": {"remove"},
@@ -69,6 +70,8 @@ def read_request(
         raise Failure("raftos_restore needs raftos_backup, and cannot be combined with raftos_create")
     if request.restore_paused and not request.restore:
         raise Failure("raftos_restore_paused needs raftos_restore")
+    if request.restore_plaintext and not request.restore:
+        raise Failure("raftos_restore_plaintext needs raftos_restore")
     if request.new_target and not request.backup:
         raise Failure("raftos_new_target needs raftos_backup")
     return request

@@ -121,6 +121,9 @@ RAFTOS_RESTORE_ID: {{ quote . }}
 {{- if include "raftos.isRestorePaused" $ }}
 RAFTOS_RESTORE_PAUSED: "true"
 {{- end }}
+{{- if $restore.plaintext }}
+RAFTOS_RESTORE_PLAINTEXT: "true"
+{{- end }}
 {{- end }}
 {{- end }}
 

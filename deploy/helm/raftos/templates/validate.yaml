@@ -114,8 +114,8 @@
 {{- end }}
 
 {{- $restore := .Values.restoreFrom | default dict }}
-{{- if and (or $restore.id $restore.paused $restore.secretName) (not $restore.target) }}
-{{- fail "restoreFrom.id, restoreFrom.paused and restoreFrom.secretName need restoreFrom.target" }}
+{{- if and (or $restore.id $restore.paused $restore.plaintext $restore.secretName) (not $restore.target) }}
+{{- fail "restoreFrom.id, restoreFrom.paused, restoreFrom.plaintext and restoreFrom.secretName need restoreFrom.target" }}
 {{- end }}
 {{- if hasPrefix "/" ($restore.target | default "") }}
 {{- $isMounted := false }}

@@ -67,6 +67,7 @@ class Request:
     create: bool = False
     restore: str | None = None
     restore_paused: bool = False
+    restore_plaintext: bool = False
     new_target: bool = False
     enable_level: bool = False
     remove: str | None = None
