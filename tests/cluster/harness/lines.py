@@ -91,11 +91,21 @@ class Line:
 
     async def serve(self) -> None:
         self._loop = asyncio.get_running_loop()
+        # Not `sock_accept`, which leaks a connection that arrives as it is cancelled.
+        readable = asyncio.Event()
+        self._loop.add_reader(self.listener, readable.set)
         while True:
-            accepted, _ = await self._loop.sock_accept(self.listener)
-            task = self._loop.create_task(self._carry(accepted))
-            self._connections.add(task)
-            task.add_done_callback(self._connections.discard)
+            await readable.wait()
+            readable.clear()
+            with suppress(BlockingIOError):
+                self._accept()
+
+    def _accept(self) -> None:
+        accepted, _ = self.listener.accept()
+        task = asyncio.create_task(self._carry(accepted))
+        self._connections.add(task)
+        task.add_done_callback(self._connections.discard)
+        task.add_done_callback(lambda _: accepted.close())  # It can be cancelled before its first step.
 
     async def _carry(self, accepted: socket.socket) -> None:
         """Forward bytes in both directions until both sides close. After an error or a cut, reset both."""
