@@ -368,9 +368,9 @@ def test_steps_after_a_leak_end_the_credentials_that_outlast_a_rotation(tmp_path
 
         entries = map(json.loads, run(cluster, "audit", "--since", "1h", "-o", "jsonl").stdout.splitlines())
         actions = {(entry["action"], entry["subject"]) for entry in entries if entry["who"] == "admin"}
-        assert ("access.create_token", "unknown") in actions
+        assert ("access.create_token", "unknown as admin") in actions
         assert ("access.rotate_token", shop_id) in actions
-        assert ("access.put_user", "ann") in actions
+        assert ("access.put_user", "ann as admin") in actions
         run(cluster, "token", "revoke", keys.read(created).id, "--revoke-created")
         renewed = run(cluster, "token", "rotate", shop_id, "--overlap", "0").stdout.strip()
         reset = cluster.cli("user", "put", "ann", "--role", "user", "--logout", stdin=b"last password")
