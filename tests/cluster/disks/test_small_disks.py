@@ -60,7 +60,7 @@ def succeeds(cluster, *arguments):
 def restart_and_back_up(cluster, target):
     cluster.kill(*cluster.members)
     cluster.start()
-    succeeds(cluster, "backup", "create", target)
+    succeeds(cluster, "backup", "create", "--new-target", target)
     succeeds(cluster, "backup", "verify", target)
 
 
