@@ -92,26 +92,26 @@ def test_backup_after_a_purge_has_none_of_its_contents(
 
 
 @pytest.mark.parametrize("has_files", [True, False])
-def test_expired_contents_outlast_a_users_purge_but_not_the_users_removal(cluster, tmp_path, has_files):
+def test_backups_omit_expired_contents_that_a_users_purge_spares(cluster, tmp_path, has_files):
     script = Growing(cluster)
     with cluster.client() as admin:
         admin.access.put_user("ann", "user", password="a long password", policies=["personal"])
         admin.files.mkdir("/home/ann/scratch")
         admin.files.set("/home/ann/scratch", keep_s=0)
-        admin.files.put_many(
-            [("/home/ann/scratch/a", content(PURGED, 1)), ("/home/ann/b", content(PURGED, 2))]
-        )
+        admin.files.put_many([("/home/ann/scratch/a", content(PURGED, 1)), ("/home/ann/b", content(KEPT, 2))])
         admin.files.rm("/home/ann/scratch", recursive=True)
         wait_until("the folder has expired", lambda: not admin.files.retained_bytes("/"))
         token = admin.access.login("ann", "a long password").token
         with cluster.environment(), patch.dict(os.environ, RAFTOS_TOKEN=token):
-            assert "already expired" in CliRunner().invoke(root, ["fs", "purge", "/home/ann", "-y"]).stderr
+            assert CliRunner().invoke(root, ["fs", "purge", "/home/ann", "-y"]).exit_code == 0
         assert admin.files.fsck().chunks == 2
+        script.ok("backup", "create", tmp_path / "before")
+        assert contents_in(tmp_path / "before") == {KEPT}
         if not has_files:
             admin.files.rm("/home/ann/b")
             with cluster.environment(), Client(token=token) as ann:
                 ann.files.purge("/home/ann")
             assert not admin.access.belongings("ann").items
     script.ok("user", "rm", "ann", "--purge", "--yes")
-    script.ok("backup", "create", tmp_path / "target")
+    script.ok("backup", "create", "--new-target", tmp_path / "target")
     assert not contents_in(tmp_path / "target")
