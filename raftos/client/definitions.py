@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from raftos.client.core import Core
+from raftos.client.import_lock import IMPORT_LOCK
 from raftos.client.options.spec import build_spec, finished
 from raftos.client.options.table import job_arguments
 from raftos.client.volumes import warn_of_namesakes
@@ -30,7 +31,8 @@ def _qualified_name(command: PutService | PutTrigger) -> str:
 
 
 def _has_stored_inputs(options: Mapping[str, Any]) -> bool:
-    from raftos.client.jobs.stored_files import is_stored
+    with IMPORT_LOCK:
+        from raftos.client.jobs.stored_files import is_stored
 
     return options.get("each_file") is not None or any(map(is_stored, options.get("inputs") or ()))
 
@@ -44,7 +46,8 @@ async def staged(
     """
     definition = _qualified_name(command)
     if flow := options.get("flow"):
-        from raftos.client.flows.scheduled import stage_flow
+        with IMPORT_LOCK:
+            from raftos.client.flows.scheduled import stage_flow
 
         replace(command, spec=replace(command.spec, argv=("flow",))).validate()  # Before uploading.
         spec = await stage_flow(core, Path(flow), command.spec, definition, upload=upload)
@@ -53,16 +56,18 @@ async def staged(
     given = {name: value for name, value in job_arguments(options).items() if value}
     if not (script or given or _has_stored_inputs(options)):
         return replace(command, spec=finished(command.spec))
-    from raftos.client.files import AsyncFiles
-    from raftos.client.jobs import AsyncJobs
-    from raftos.client.tasks import AsyncTasks
+    with IMPORT_LOCK:
+        from raftos.client.files import AsyncFiles
+        from raftos.client.jobs import AsyncJobs
+        from raftos.client.tasks import AsyncTasks
 
     if not (script or argv or "module" in given or command.spec.image):
         raise InvalidInput("give the script or command together with its inputs")
     unstaged = replace(command.spec, argv=("script", *argv), output_to=None)  # It has no manifest yet.
     replace(command, spec=unstaged).validate()  # Before uploading.
     if definition.startswith("trigger/") and _has_stored_inputs(options):
-        from raftos.client.flows.scheduled import stage_job
+        with IMPORT_LOCK:
+            from raftos.client.flows.scheduled import stage_job
 
         # The options describe the tasks that each run submits, not the task that submits them.
         base = build_spec("trigger", Spec(()), {key: options.get(key) for key in _OF_BOTH})

@@ -11,6 +11,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from raftos.client.blocking import Blocking
+from raftos.client.import_lock import IMPORT_LOCK
 
 if TYPE_CHECKING:
     from raftos.client.access import AsyncAccess, BlockingAccess
@@ -68,6 +69,11 @@ _DOCSTRINGS = {
 }
 
 
+def _import_class(name: str, class_name: str) -> Any:
+    with IMPORT_LOCK:
+        return getattr(import_module(f"raftos.client.{name}"), class_name)
+
+
 def _async(name: str, class_name: str, *uses: str) -> cached_property[Any]:
     """Return the property that imports and creates an async namespace on first use.
 
@@ -75,7 +81,7 @@ def _async(name: str, class_name: str, *uses: str) -> cached_property[Any]:
     """
 
     def load(self: AsyncNouns) -> object:
-        kind = getattr(import_module(f"raftos.client.{name}"), class_name)
+        kind = _import_class(name, class_name)
         return kind(self._core, *(getattr(self, each) for each in uses))
 
     load.__doc__ = _DOCSTRINGS[name]
@@ -86,7 +92,7 @@ def _blocking(name: str, class_name: str) -> cached_property[Any]:
     """Return the property that imports and creates a blocking namespace on first use."""
 
     def load(self: BlockingNouns) -> object:
-        kind = getattr(import_module(f"raftos.client.{name}"), class_name)
+        kind = _import_class(name, class_name)
         return kind(self._background, getattr(self._verbs, name))
 
     load.__doc__ = _DOCSTRINGS[name].replace("async with", "with")

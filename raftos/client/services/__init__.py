@@ -24,6 +24,7 @@ from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.definitions import apply_definition, staged
 from raftos.client.fanout import FanOut
+from raftos.client.import_lock import IMPORT_LOCK
 from raftos.client.outages import Wait
 from raftos.client.services.definition import ServiceOptions, definition_of, parse_check, with_options
 from raftos.client.services.identity import TlsIdentity, instance_identity, renewed
@@ -78,8 +79,9 @@ class AsyncServices:
         command needs the `inputs` again, or `inputs=[]` to remove them. `image` looks up its tag again.
         Raises NotFound, InvalidInput, Denied, and Conflict if another client changed the service meanwhile.
         """
-        from raftos.client.files import AsyncFiles
-        from raftos.client.services.script import carry_over
+        with IMPORT_LOCK:
+            from raftos.client.files import AsyncFiles
+            from raftos.client.services.script import carry_over
 
         service = await self.show(name)
         base = definition_of(service)
