@@ -217,7 +217,8 @@ def versions_and_tls():
 def raftos_urls():
     import dask.dataframe as dd
 
-    with Client() as client, client.dask(1, packages=["pyarrow", "raftos-cluster"], cpu=0.1, lease_s="1m"):
+    packages = ["pyarrow", "raftos-cluster"]
+    with Client() as client, client.dask(1, packages=packages, access="user", cpu=0.1, lease_s="1m"):
         client.files.put("/in/a.csv", b"n\n1\n2\n")
         dd.read_csv("raftos:///in/*.csv").to_parquet("raftos:///out")
         assert dd.read_parquet("raftos:///out").n.sum().compute() == 3
