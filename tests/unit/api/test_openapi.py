@@ -294,6 +294,8 @@ def test_document_has_nothing_that_breaks_a_generated_go_client() -> None:
         if node.get("type") in ("integer", ["integer", "null"]):
             assert node["format"] == "int64", node
         assert not {"$ref", "default"} <= node.keys(), node
+        if isinstance(node.get("type"), list) and len(set(node["type"]) - {"null"}) > 1:
+            assert "default" not in node, node
 
 
 def test_every_field_of_an_event_or_a_spec_is_described() -> None:
