@@ -45,8 +45,9 @@ def cluster(tmp_path_factory, task_env, caches):
 def run(cluster, project):
     """Runs a job with its outputs in `out`, and returns the JSON that it printed."""
 
-    def run_job(line):
-        ran = cluster.cli("run", "--output-dir", "out", "--time-limit", "4m", *line.split())
+    def run_job(line, *, has_outputs=True):
+        download = ["--output-dir", "out"] if has_outputs else []
+        ran = cluster.cli("run", *download, "--time-limit", "4m", *line.split())
         assert ran.exit_code == 0, ran.stderr
         return json.loads(ran.stdout)
 

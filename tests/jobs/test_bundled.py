@@ -72,7 +72,7 @@ def test_logical_errors_fall_with_distance(run):
 def test_airline_forecast_beats_seasonal_naive_on_a_withheld_year(run):
     block = JOBS["analytics.forecast"].file.read_text().partition('"""')[0]
     write({"data.py": block + "from statsforecast.utils import AirPassengers as a; print(a.tolist())"})
-    passengers = run("data.py")
+    passengers = run("data.py", has_outputs=False)
     write_table(
         "Month;Passengers",
         [(f"{1949 + at // 12}-{at % 12 + 1:02}", n) for at, n in enumerate(passengers[:-12])],

@@ -49,7 +49,7 @@ def test_edited_script_reuses_its_environment_without_uv(run):
         '# /// script\n# dependencies = ["six"]\n# ///\nimport json, six; print(json.dumps(six.__file__))'
     )
     write({"a.py": script, "b.py": f"{script}  # Edited."})
-    assert run("a.py") == run("b.py --env RAFTOS_JOB_UV=false")
+    assert run("a.py", has_outputs=False) == run("b.py --env RAFTOS_JOB_UV=false", has_outputs=False)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to run tasks as another user")
