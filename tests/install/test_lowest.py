@@ -8,7 +8,7 @@ from tests.install.conda import shell
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1200)]
 
-TEST_TOOLS = "aiohttp botocore hypothesis pyte pytest pytest-timeout pytest-xdist pyyaml"
+TEST_TOOLS = "aiohttp botocore fsspec hypothesis pyte pytest pytest-timeout pytest-xdist pyyaml"
 PYTEST = "-m pytest -q -p tests.install.old_click"
 
 
