@@ -83,7 +83,7 @@ def _listed_mounts() -> set[bytes]:
 
 
 def _is_mount(path: bytes, listed: set[bytes]) -> bool:
-    return path in listed or os.path.ismount(path)
+    return path in listed or os.path.ismount(_path(path))  # On Windows, it fails with bytes.
 
 
 def _path(encoded: bytes) -> Path:
