@@ -7,7 +7,8 @@
 {{- /* The agent offers the memory that its pod requests, unless `extraEnv` gives an amount. */}}
 {{- $extraEnv := $agent.extraEnv | default list | deepCopy }}
 {{- /* The agent itself needs 128Mi, so that request, which `--reuse-values` can keep, is no offer. */}}
-{{- if ne (toString (($agent.resources).requests).memory) "128Mi" }}
+{{- $offersRequest := ne (toString (($agent.resources).requests).memory) "128Mi" }}
+{{- if $offersRequest }}
 {{- $offer := dict }}
 {{- range $extraEnv }}{{ if eq .name "RAFTOS_RESOURCES" }}{{ $offer = . }}{{ end }}{{ end }}
 {{- if not $offer }}
@@ -59,9 +60,11 @@ spec:
                   fieldPath: spec.nodeName
             - name: RAFTOS_DRAIN_TIMEOUT_S
               value: {{ quote $drain }}
+            {{- if $offersRequest }}
             - name: POD_MEMORY
               valueFrom:
                 resourceFieldRef: {resource: requests.memory, divisor: "1"}
+            {{- end }}
             {{- with $extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
