@@ -165,7 +165,7 @@ def test_copies_are_rejected_during_an_upgrade(tmp_path):
         start_all(hosts, program=old)
         with writing(hosts), hosts.copy(tmp_path / "copy") as copies:
             copies.start(0)
-            assert "is already running" in rejection(copies, 0)
+            assert next_port(hosts.addresses[0]) in rejection(copies, 0)
             restart(hosts, 0)
             restart(hosts, 2, program=old, advertise=hidden)
             restart(hosts, 1)
