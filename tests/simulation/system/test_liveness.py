@@ -20,6 +20,19 @@ def test_seed_is_served(seed):
     assert run_seed(seed, trace=True)
 
 
+def test_status_passes_over_a_member_that_is_cut_off():
+    async def scenario(cluster):
+        first, *others = cluster.members
+        with lasting_faults.cut_singly(cluster, [first]):
+            await asyncio.sleep(5)
+            async with cluster.client(first, *others) as client:
+                status = await client.status()
+        assert status.member != first.name
+        assert status.leader is not None
+
+    simulate(scenario)
+
+
 @pytest.mark.slow
 def test_one_endpoint_and_stale_reads_stay_with_a_member_that_is_cut_off():
     async def scenario(cluster):
