@@ -97,7 +97,8 @@ async def test_write_is_retried_with_backoff_during_an_election() -> None:
         healed = time.monotonic()
         await write
         assert time.monotonic() - healed < 3
-        assert all(2 <= count <= 10 for count in attempts)
+        # After the first two rounds, the random pauses last at least 50 ms.
+        assert all(2 <= count <= 14 for count in attempts), attempts
 
 
 @pytest.mark.parametrize(
