@@ -22,7 +22,7 @@ from tests.unit.agent.supervisor_harness import is_alive, supervised
 SOURCE = Path(layout.__file__).parent
 UID = 2_000_000_123
 PROBE = """
-import json, os, re, sys, time
+import json, os, re, sys, threading, time
 
 IMPORTED_BY = os.getpid()
 VERSION = {version}
@@ -50,6 +50,9 @@ def main():
     if "allocate" in sys.argv:
         held = b"x" * (200 << 20)
         time.sleep(60)
+    if "thread" in sys.argv:
+        threading.Thread(target=time.sleep, args=(600,), daemon=True).start()
+        threading.Timer(0.3, print, ["synced"]).start()
     if "raise" in sys.argv:
         raise ValueError("the probe failed")
     return 7
@@ -107,7 +110,7 @@ async def report(harness, run):
         return (harness.folder / "output" / run).exists() and harness.printed(run).endswith(b"\n")
 
     await harness.wait("it has printed its state", printed)
-    return json.loads(harness.printed(run))
+    return json.loads(harness.printed(run).splitlines()[0])
 
 
 async def state_of(harness, run):
@@ -151,6 +154,14 @@ async def test_exception_in_a_forked_launcher_is_reported(tmp_path, install):
     async with supervised(tmp_path) as harness:
         end = await harness.end(await install().forked(harness, "raise"))
         assert (end.exit_code, end.message) == (1, "ValueError: the probe failed")
+
+
+async def test_forked_launcher_waits_for_its_threads_as_python_does(tmp_path, install):
+    """One of them syncs the libraries that the job has installed."""
+    async with supervised(tmp_path) as harness:
+        run = await install().forked(harness, "thread")
+        assert (await harness.end(run)).exit_code == 7
+        assert harness.printed(run).endswith(b"synced\n")
 
 
 @pytest.mark.skipif("memory" not in cgroup_v1.writable_groups(), reason="needs a writable cgroup v1")
