@@ -28,7 +28,6 @@ import threading
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import NoReturn
 
 from raftos.launcher import layout
 from raftos.launcher import main as launcher
@@ -87,18 +86,19 @@ def main() -> int:
     except OSError as error:
         sys.stderr.write(f"{layout.PROGRAM}: cannot start: {error}\n")
         return layout.FAILED
-    _exit(launcher.main() if has_order else 0)
-
-
-def _exit(code: int) -> NoReturn:
-    """Exit as Python does, but skip its finalization, which would copy most pages shared with the server."""
-    for thread in threading.enumerate():
-        if not (thread.daemon or thread is threading.current_thread()):
-            thread.join()
+    code = launcher.main() if has_order else 0
+    _wait_for_threads()
     for stream in (sys.stdout, sys.stderr):
         with suppress(OSError):
             stream.flush()
-    os._exit(code)
+    os._exit(code)  # Python's finalization would copy most of the pages that it shares with the server.
+
+
+def _wait_for_threads() -> None:
+    """As Python does at its exit. One thread syncs the libraries that the job has installed."""
+    for thread in threading.enumerate():
+        if not (thread.daemon or thread is threading.current_thread()):
+            thread.join()
 
 
 def _warm_up() -> None:

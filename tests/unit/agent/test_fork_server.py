@@ -157,7 +157,6 @@ async def test_exception_in_a_forked_launcher_is_reported(tmp_path, install):
 
 
 async def test_forked_launcher_waits_for_its_threads_as_python_does(tmp_path, install):
-    """One of them syncs the libraries that the job has installed."""
     async with supervised(tmp_path) as harness:
         run = await install().forked(harness, "thread")
         assert (await harness.end(run)).exit_code == 7
