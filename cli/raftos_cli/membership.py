@@ -37,6 +37,7 @@ from raftos_cli.common.connect import (
 )
 from raftos_cli.common.current_context import announcing_context
 from raftos_cli.common.removal import remove_member
+from raftos_cli.seed_options import plaintext_option
 from raftos_cli.start import default_folder, host_name, print_member, run_daemon
 
 INVITATION_TTL_S = 3600
@@ -144,6 +145,7 @@ def init(
 @port_option
 @folder_option
 @prepare_option
+@plaintext_option
 @pass_invocation
 def join(
     run: Invocation,
@@ -156,6 +158,7 @@ def join(
     port: int | None,
     data_dir: Path | None,
     prepare: bool,
+    plaintext: bool,
 ) -> None:
     """Join this host to the cluster at HOST.
 
@@ -181,7 +184,7 @@ def join(
         elif name:
             home.rename(name)
         with Client([endpoint], token=str(credential), timeout_s=run.timeout_s) as client:
-            config = home.finish(client)
+            config = home.finish(client, plaintext=plaintext)
         home.discard_plan()
     with announcing_context(run):
         save_context(home.admin_context(), use=False)

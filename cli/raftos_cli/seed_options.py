@@ -52,6 +52,12 @@ _OPTIONS = {
     "restore_id": ("ID", "With --restore-from: the backup.  [default: the newest complete one]"),
     "restore_passphrase_file": ("FILE", "With --restore-from: the passphrase of an encrypted TARGET."),
 }
+plaintext_option = click.option(
+    "--plaintext",
+    is_flag=True,
+    envvar="RAFTOS_PLAINTEXT",
+    help="Allow a member without a key to store an encrypted cluster's data.",
+)
 
 
 def seeds_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -63,12 +69,7 @@ def seeds_options(command: Callable[..., Any]) -> Callable[..., Any]:
         show_envvar=True,
         help="With --seeds: whether empty seeds may create or restore a cluster.  [default: they may]",
     )(command)
-    command = click.option(
-        "--plaintext",
-        is_flag=True,
-        envvar="RAFTOS_RESTORE_PLAINTEXT",
-        help="With --restore-from: allow an encrypted cluster's data to be stored unencrypted.",
-    )(command)
+    command = plaintext_option(command)
     command = click.option(
         "--paused",
         is_flag=True,
@@ -91,22 +92,16 @@ def seeds_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
-def restore_of(
-    given: Mapping[str, str | None], *, has_seeds: bool, paused: bool, plaintext: bool
-) -> Restore | None:
+def restore_of(given: Mapping[str, str | None], *, has_seeds: bool, paused: bool) -> Restore | None:
     """Return the restore settings, or None without --restore-from. Raises InvalidInput."""
     backup_id = given["restore_id"] or None
     file = given["restore_passphrase_file"] or None
     if target := given["restore_from"]:
         if not has_seeds:
             raise InvalidInput("--restore-from needs --seeds; without them, use `raftos backup restore`")
-        return Restore(
-            target=target, backup_id=backup_id, passphrase_file=file, paused=paused, plaintext=plaintext
-        )
-    if backup_id or file or paused or plaintext:
-        raise InvalidInput(
-            "--restore-id, --restore-passphrase-file, --paused and --plaintext need --restore-from"
-        )
+        return Restore(target=target, backup_id=backup_id, passphrase_file=file, paused=paused)
+    if backup_id or file or paused:
+        raise InvalidInput("--restore-id, --restore-passphrase-file and --paused need --restore-from")
     return None
 
 
@@ -118,6 +113,7 @@ def start_of(
     restore: Restore | None = None,
     *,
     may_bootstrap: bool = True,
+    plaintext: bool = False,
 ) -> str:
     """Validate the options and encode them as JSON for the daemon's `--start`. Raises InvalidInput."""
     if not given["secret_file"]:
@@ -149,6 +145,7 @@ def start_of(
         tasks=tasks,
         restore=restore,
         may_bootstrap=may_bootstrap,
+        plaintext=plaintext,
     )
     return msgspec.json.encode(start).decode()
 

@@ -37,8 +37,8 @@ MEMBER_VARIABLES = frozenset(
     {
         *VARIABLES.values(),
         "RAFTOS_BOOTSTRAP",
+        "RAFTOS_PLAINTEXT",
         "RAFTOS_RESTORE_PAUSED",
-        "RAFTOS_RESTORE_PLAINTEXT",
         "RAFTOS_TASKS",
     }
 )
@@ -52,7 +52,6 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     name: str | None
     tasks: bool | None
     paused: bool
-    plaintext: bool
 
 
 def report_settings(run: Invocation, home: Home, options: Options, place: Mapping[str, str | None]) -> int:
@@ -79,9 +78,7 @@ def report_settings(run: Invocation, home: Home, options: Options, place: Mappin
 def _check(home: Home, options: Options, place: Mapping[str, str | None], *, is_agent: bool) -> None:
     """Validate the settings that this start would use, in a subprocess. Raises RaftosError, OSError."""
     read_overrides()
-    restore = restore_of(
-        place, has_seeds=options.has_seeds, paused=options.paused, plaintext=options.plaintext
-    )
+    restore = restore_of(place, has_seeds=options.has_seeds, paused=options.paused)
     if is_agent:
         home.require_no_member()
         task_address_of(place["advertise"])

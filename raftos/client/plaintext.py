@@ -11,8 +11,6 @@ from raftos.client.machines import AsyncMachines
 from raftos.errors import InvalidInput
 from raftos.state.domains.agents import ENCRYPTED
 
-SET_KEY = "set RAFTOS_ENCRYPTION_KEY_FILE or RAFTOS_ENCRYPTION_KEY_COMMAND"
-
 
 async def encrypted_members(core: Core) -> list[str]:
     """Name the members with encryption at rest. It works without a quorum."""

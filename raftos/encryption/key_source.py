@@ -20,6 +20,7 @@ from raftos.config import AgentConfig, Config
 from raftos.errors import InvalidInput, StartupError
 
 COMMAND_TIMEOUT_S = 30.0
+SET_KEY = "set RAFTOS_ENCRYPTION_KEY_FILE or RAFTOS_ENCRYPTION_KEY_COMMAND"
 
 
 class KeySource(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -21,7 +21,7 @@ from raftos.common.home import home
 from raftos.config import AgentConfig, Config, load, load_agent, task_directories
 from raftos.config.env import apply_overrides
 from raftos.encryption import fscrypt
-from raftos.encryption.key_source import KeySource, configured_source
+from raftos.encryption.key_source import SET_KEY, KeySource, configured_source
 from raftos.encryption.keyring import Keyring, load_keyring, wrap
 from raftos.errors import Conflict, StartupError
 
@@ -182,6 +182,20 @@ def unlock_node(config_file: Path) -> bytes | None:
         if Path(named).resolve() != storage.data:
             raise StartupError(f"the encrypted data is in {storage.data}; correct data_dir in {config_file}")
     return key
+
+
+def will_encrypt(data: Path) -> bool:
+    """Whether a data directory is encrypted, or will inherit another tool's encryption when it is created."""
+    return fscrypt.key_id_of(data if data.exists() else data.parent) is not None
+
+
+def require_encrypted(data: Path, name: str) -> None:
+    """Raise StartupError unless a new member of an encrypted cluster is encrypted too."""
+    if not will_encrypt(data):
+        raise StartupError(
+            f"the cluster is encrypted at rest, but {name} would store its data unencrypted; {SET_KEY}, or "
+            "allow that with --plaintext, and repeat the command"
+        )
 
 
 @contextmanager

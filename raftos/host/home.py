@@ -49,7 +49,7 @@ from raftos.config import (
     with_port,
 )
 from raftos.encryption import fscrypt
-from raftos.encryption.storage import NodeStorage, locked
+from raftos.encryption.storage import NodeStorage, locked, require_encrypted
 from raftos.errors import Busy, Conflict, InvalidInput, LimitReached, NotEnabled, RaftosError, StartupError
 from raftos.host import address, retained
 from raftos.host.address import MemberAddress
@@ -414,10 +414,11 @@ class Home:
         if plan is not None and plan.name != name:
             write_json(self.folder / PLAN, msgspec.structs.replace(plan, name=name))
 
-    def finish(self, client: Client, *, task_user: str | None = None) -> Config:
+    def finish(self, client: Client, *, task_user: str | None = None, plaintext: bool = False) -> Config:
         """Start or resume the planned join. The caller then calls `discard_plan`. Raises RaftosError.
 
-        If the cluster rejects a first join, the plan is deleted so that a new one can be made.
+        If the cluster rejects a first join, the plan is deleted so that a new one can be made. A new member
+        of an encrypted cluster needs a key, or `plaintext`.
         """
         plan = self.plan()
         assert plan is not None
@@ -427,7 +428,7 @@ class Home:
         if plan.replaces is not None:
             self.stop_tasks()
         try:
-            return self._join(client, self._with_ports(plan), task_user)
+            return self._join(client, self._with_ports(plan), task_user, plaintext=plaintext)
         except (Conflict, InvalidInput, LimitReached) as error:
             if isinstance(error, Busy | NotEnabled):
                 raise
@@ -437,7 +438,7 @@ class Home:
                 raise
         # The new id of an interrupted rejoin was removed before it ever ran.
         renewed = msgspec.structs.replace(plan, id=secrets.token_hex(8))
-        return self._join(client, self._with_ports(renewed), task_user)
+        return self._join(client, self._with_ports(renewed), task_user, plaintext=plaintext)
 
     def discard_plan(self) -> None:
         """Delete `joining.json`, once the caller has recorded the new member or the join was rejected."""
@@ -489,7 +490,7 @@ class Home:
 
         _call(access, timeout_s, ask)
 
-    def _join(self, client: Client, plan: Plan, task_user: str | None) -> Config:
+    def _join(self, client: Client, plan: Plan, task_user: str | None, *, plaintext: bool) -> Config:
         joined = client.members.add(
             plan.id,
             plan.name,
@@ -497,6 +498,8 @@ class Home:
             endpoint=plan.endpoint,
             role=plan.role,
         )
+        if joined.encrypted and plan.replaces is None and not plaintext:
+            require_encrypted(self.data, plan.name)
         if plan.replaces is not None:
             self.reset(plan.replaces, retained.PURGED if plan.purge else ())
             retained.set_aside(self.data, plan.replaces)

@@ -192,7 +192,7 @@ def test_restore_without_the_secret_is_paused_by_default(setting, is_paused):
 @pytest.mark.parametrize("setting", ["backup.plaintext", "restoreFrom.plaintext"])
 def test_restore_is_plaintext_only_on_request(setting):
     members = named(parsed(chart(f"restoreFrom.target=s3://b/c,{setting}=true")), "StatefulSet", "raftos")
-    is_declared = {"name": "RAFTOS_RESTORE_PLAINTEXT", "value": "true"} in container(members)["env"]
+    is_declared = {"name": "RAFTOS_PLAINTEXT", "value": "true"} in container(members)["env"]
     assert is_declared == (setting == "restoreFrom.plaintext")
 
 

@@ -8,11 +8,11 @@ from contextlib import suppress
 from pathlib import Path
 
 from raftos.backup.results import Backup
-from raftos.client.plaintext import SET_KEY, reject_plaintext_restore
+from raftos.client.plaintext import reject_plaintext_restore
 from raftos.dev import startup
 from raftos.dev.cluster import DevCluster, is_unused
 from raftos.dev.place import Place
-from raftos.encryption.key_source import configured_source
+from raftos.encryption.key_source import SET_KEY, configured_source
 from raftos.errors import InvalidInput, NotFound
 from raftos_cli.common.base import Invocation
 from raftos_cli.common.current_context import announcing_context

@@ -20,8 +20,9 @@ Only one change runs at a time. While another is in progress (`Busy`), a request
 from __future__ import annotations
 
 import asyncio
+import sqlite3
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -63,6 +64,8 @@ from raftos.rpc.cluster import (
 )
 from raftos.state.domains import members
 from raftos.state.domains.access import Use
+from raftos.state.domains.agents import ENCRYPTED
+from raftos.state.domains.agents.domain import with_id
 
 RETRY_S = 0.05
 """Delay before retrying a membership change that is blocked by another one."""
@@ -113,7 +116,9 @@ class MembershipService:
         await self._change(add, deadline)
         found = await self._show(deadline)
         secret = "\n".join(each.hex() for each in self._member.credentials.secrets)
-        return Joined(found.cluster, found.cluster_id, found.items, secret)
+        others = [each.id for each in found.items if each.role != "none" and each.id != newcomer.id]
+        is_encrypted = self._member.read_now(lambda db: _are_encrypted(db, others))
+        return Joined(found.cluster, found.cluster_id, found.items, secret, is_encrypted)
 
     async def promote(self, request: Promote, _who: Identity, deadline: float) -> Changed:
         """Promote a learner to a voter. Raises NotFound, Conflict, Unavailable."""
@@ -295,6 +300,12 @@ class MembershipService:
             peer_address=known.peer_address if known else "",
             endpoint=known.endpoint if known else "",
         )
+
+
+def _are_encrypted(db: sqlite3.Connection, member_ids: Sequence[str]) -> bool:
+    """Return whether these members are all encrypted. Those that have never run do not count."""
+    nodes = [node for each in member_ids if (node := with_id(db, each))]
+    return bool(nodes) and all(ENCRYPTED in node.labels for node in nodes)
 
 
 def _role_of(member_id: str, status: Status) -> Role:

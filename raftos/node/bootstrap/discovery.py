@@ -33,6 +33,7 @@ from raftos.api.server import Port, Server
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.config import Config, Start, Voter
+from raftos.encryption.storage import require_encrypted
 from raftos.errors import REJOIN_ADVICE, Busy, Conflict, NotEnabled, RaftosError, StartupError
 from raftos.host.rejoin import retire
 from raftos.host.retained import peers_of
@@ -247,7 +248,9 @@ class Bootstrapper:
 
             self._wait(f"it is restoring the state from {restore.target}")
             config = self._folder.new_config(cluster, cluster_id, self._own_id, voters, joined=False)
-            await asyncio.to_thread(restore_state, restore, self._folder, config)
+            await asyncio.to_thread(
+                restore_state, restore, self._folder, config, plaintext=self._start.plaintext
+            )
         return self._folder.save_membership(cluster, cluster_id, voters, joined=False)
 
     def _wait(self, reason: str) -> None:
@@ -290,6 +293,8 @@ class Bootstrapper:
             return None
         finally:
             await core.close()
+        if joined.encrypted and not self._start.plaintext:
+            require_encrypted(self._folder.data, self._start.name)
         others = peers_of(joined, self._own_id)
         return self._folder.save_membership(joined.cluster, joined.cluster_id, others, joined=True)
 

@@ -25,10 +25,11 @@ from raftos.backup.results import REVOCATIONS, periodically
 from raftos.client.backup import AsyncBackup
 from raftos.client.contexts import Target
 from raftos.client.core import Core
-from raftos.client.plaintext import SET_KEY, reject_plaintext_restore
+from raftos.client.plaintext import reject_plaintext_restore
 from raftos.common.backoff import backoff
 from raftos.config import Config, Restore
-from raftos.encryption import fscrypt
+from raftos.encryption.key_source import SET_KEY
+from raftos.encryption.storage import will_encrypt
 from raftos.errors import InvalidInput, NotReady, RaftosError, StartupError
 from raftos.node import offline
 from raftos.node.bootstrap.folder import Folder
@@ -42,14 +43,14 @@ _NOT_JOINED = "some seeds have not joined yet"
 _log = structlog.get_logger(__name__)
 
 
-def restore_state(restore: Restore, folder: Folder, config: Config) -> None:
+def restore_state(restore: Restore, folder: Folder, config: Config, *, plaintext: bool) -> None:
     """Fill the data directory of the member that `config` will be. Raises RaftosError."""
     repository = Repository(open_target(restore.target), read_passphrase(restore.passphrase_file))
     if restore.backup_id is None and (problem := repository.ambiguity()):
         raise InvalidInput(f"{problem}; choose one with --restore-id")
     try:
         with repository.pinned(restore.backup_id) as manifest, tempfile.TemporaryFile() as state:
-            if not (restore.plaintext or _is_encrypted(folder.data)):
+            if not (plaintext or will_encrypt(folder.data)):
                 reject_plaintext_restore(manifest.backup, config.name, f"{SET_KEY} on every seed")
             backup = export_state(repository, manifest.backup.id, state)
             state.flush()
@@ -60,11 +61,6 @@ def restore_state(restore: Restore, folder: Folder, config: Config) -> None:
     _log.warning("restored the state", backup=backup.id, reason=REVOCATIONS)
     if restored.warning:
         _log.warning("clients may be refused", reason=restored.warning)
-
-
-def _is_encrypted(data: Path) -> bool:
-    """Whether a data directory is encrypted, or will inherit another tool's encryption when it is created."""
-    return fscrypt.key_id_of(data if data.exists() else data.parent) is not None
 
 
 def start_sending_contents(restore: Restore, folder: Folder, access: Target, seeds: int) -> None:

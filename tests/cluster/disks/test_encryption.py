@@ -80,15 +80,20 @@ def refused_start(home):
 @contextmanager
 def started(folder, *options):
     command = [Path(sys.executable).with_name("raftos"), "start", "--data-dir", folder, *options]
-    with subprocess.Popen(command) as process:
-        try:
-            yield
-        finally:
-            process.terminate()
-            process.wait(30)
-            if supervisor := Home(folder).supervisor():
-                supervisor.terminate()
-                psutil.wait_procs([supervisor], 10)
+    with subprocess.Popen(command) as process, stopping(process, folder):
+        yield
+
+
+@contextmanager
+def stopping(process, folder):
+    try:
+        yield
+    finally:
+        process.terminate()
+        process.wait(30)
+        if supervisor := Home(folder).supervisor():
+            supervisor.terminate()
+            psutil.wait_procs([supervisor], 10)
 
 
 def wait_ready():
@@ -378,6 +383,7 @@ def backup(image, tmp_path, monkeypatch):
 def assert_refused(command, folder):
     done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60)
     assert done.returncode != 0
+    assert "Traceback" not in done.stderr
     assert "RAFTOS_ENCRYPTION_KEY_FILE" in done.stderr
     assert "--plaintext" in done.stderr
     assert not list(folder.glob("**/data/*"))
@@ -422,6 +428,43 @@ def test_restore_by_a_seed_is_plaintext_only_on_request(backup, image, tmp_path,
         wait_ready()
         wait_until("the contents are sent", lambda: not (folder / "restore.json").exists(), 60)
         assert_restored(is_encrypted=remedy == "key")
+
+
+@pytest.mark.parametrize("remedy", ["key", "plaintext"])
+@pytest.mark.parametrize("way", ["join", "start", "seeds"])
+def test_new_member_of_an_encrypted_cluster_is_plaintext_only_on_request(
+    image, tmp_path, monkeypatch, way, remedy
+):
+    program = Path(sys.executable).with_name("raftos")
+    first = f"{LOOPBACK}:{free_port()}"
+    second = f"{LOOPBACK}:{free_port()}"
+    seeds = ["--seeds", first, "--secret-file", key_file(tmp_path, "2")]
+    folder = image.folder / "second"
+    monkeypatch.setenv("RAFTOS_ENCRYPTION_KEY_FILE", str(key_file(tmp_path)))
+    with started(image.folder / "home/member", *seeds, "--advertise", first, "--listen", first):
+        monkeypatch.delenv("RAFTOS_ENCRYPTION_KEY_FILE")
+        monkeypatch.setenv("RAFTOS_ENDPOINTS", f"https://{first}")
+        monkeypatch.setenv("RAFTOS_SECRET_FILE", str(seeds[-1]))
+        wait_ready()
+        cli("task", "submit", "--wait", "--label", "disk_encrypted=yes", "--", "true")
+        token = json.loads(cli("token", "create", "--role", "member", "-ojson"))["token"]
+        address = ["--advertise", LOOPBACK, "--port", second.rpartition(":")[2]]
+        with monkeypatch.context() as joining:
+            joining.delenv("RAFTOS_SECRET_FILE")
+            joining.setenv("RAFTOS_TOKEN", token)
+            options = ["--name", "second", "--data-dir", folder]
+            arguments = {
+                "join": ["join", first, "--token", token, *address, *options],
+                "start": ["start", "--join", f"https://{first}", *address, *options],
+                "seeds": ["start", *seeds, "--advertise", second, "--listen", second, *options],
+            }[way]
+            assert_refused([program, *arguments], folder)
+            daemon = subprocess.Popen([program, *arguments, *apply_remedy(remedy, joining, tmp_path)])
+        with daemon, stopping(daemon, folder):
+            expected = {"name": "second", "role": "follower", "encrypted": remedy == "key"}
+            wait_until(
+                "it votes", lambda: expected in json.loads(cli("encryption", "status", "-ojson"))["items"]
+            )
 
 
 @pytest.mark.parametrize("remedy", ["key", "plaintext"])

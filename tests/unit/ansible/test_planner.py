@@ -320,7 +320,7 @@ def test_only_the_backup_host_reads_the_backup():
 @pytest.mark.parametrize(("extra", "expected"), [("", None), ("; request restore_plaintext", "true")])
 def test_restore_is_plaintext_only_on_request(extra, expected):
     members = arguments_of(Fleet(f"{DRILL}{extra}").plan(), "bootstrap_member")
-    assert {each["variables"].get("RAFTOS_RESTORE_PLAINTEXT") for each in members.values()} == {expected}
+    assert {each["variables"].get("RAFTOS_PLAINTEXT") for each in members.values()} == {expected}
 
 
 def test_secret_of_stopped_members_is_not_saved():

@@ -122,7 +122,7 @@ RAFTOS_RESTORE_ID: {{ quote . }}
 RAFTOS_RESTORE_PAUSED: "true"
 {{- end }}
 {{- if $restore.plaintext }}
-RAFTOS_RESTORE_PLAINTEXT: "true"
+RAFTOS_PLAINTEXT: "true"
 {{- end }}
 {{- end }}
 {{- end }}

@@ -89,7 +89,7 @@ def permission(survey: Survey, host: str) -> Json:
         if request.restore_paused:
             variables["RAFTOS_RESTORE_PAUSED"] = "true"
         if request.restore_plaintext:
-            variables["RAFTOS_RESTORE_PLAINTEXT"] = "true"
+            variables["RAFTOS_PLAINTEXT"] = "true"
         if host == request.backup.host:
             variables |= request.backup.environment
             backup_dir = request.backup.target if request.backup.target.startswith("/") else None

@@ -19,7 +19,6 @@ MANAGED = {
     "RAFTOS_RESTORE_ID",
     "RAFTOS_RESTORE_PASSPHRASE_FILE",
     "RAFTOS_RESTORE_PAUSED",
-    "RAFTOS_RESTORE_PLAINTEXT",
 }
 """The variables that come neither from the inventory nor from an adopted host."""
 NO_RESTART = {"RAFTOS_SEEDS", "RAFTOS_ENDPOINTS", "RAFTOS_BOOTSTRAP"}
