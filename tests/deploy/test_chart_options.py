@@ -365,6 +365,15 @@ def test_restored_release_is_reinstalled_without_its_value(tmp_path):
     assert render_beside(tmp_path / "chart", live, "-f", tmp_path / "saved.yaml", "--set=restoreFrom=null")
 
 
+def test_reinstalled_release_reuses_its_values(tmp_path):
+    """`--reuse-values` takes the old values as the chart's defaults, so no default absorbs the null."""
+    shutil.copytree(CHART, tmp_path, dirs_exist_ok=True)
+    values = yaml.safe_load((tmp_path / "values.yaml").read_text())
+    del values["restoreFrom"]
+    (tmp_path / "values.yaml").write_text(json.dumps(values))
+    assert template(tmp_path, "--set=restoreFrom=null")
+
+
 @pytest.mark.parametrize("kind", ["StatefulSet/raftos", "Pod/raftos-0"])
 def test_release_that_the_released_chart_restored_keeps_its_value(kind, released, tmp_path):
     members = named(template(released, "--set=restoreFrom.target=s3://b/c"), "StatefulSet", "raftos")
