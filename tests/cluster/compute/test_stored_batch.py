@@ -13,6 +13,7 @@ from tests.cluster.harness.agents import client_of_token, isolated_agent, needs_
 from tests.cluster.harness.daemons import running_cluster
 from tests.compat.releases import CURRENT
 from tests.deploy.tools import program
+from tests.interpreter import needs_public_python
 from tests.trees import write
 from tests.waiting import wait_until
 
@@ -118,6 +119,7 @@ def test_batch_outlasts_kills_and_reruns_only_its_failures(team):
     assert len(team.notices(1)) == 1
 
 
+@needs_public_python
 def test_each_failing_night_posts_once_also_after_a_repair(team):
     team.store_images(3, broken=[1])
     write({"thumb.sh": STRICT})
