@@ -51,6 +51,12 @@ def documented_block(text: str, language: str = "sh") -> str:
 ALIAS = documented_block("alias raftos='kubectl").splitlines()[0]
 
 
+def uninstall_arguments(*, is_helm_3: bool = False) -> str:
+    """Return the arguments with which Helm returns only once the release's pods are gone."""
+    wait = "--wait" if is_helm_3 else "--wait=legacy"
+    return f"uninstall raftos {wait} --cascade foreground"
+
+
 @contextmanager
 def nodes(folder: Path, kept: Path, *, releases: Sequence[str] = (), count: int = 3) -> Iterator[Kubernetes]:
     """Kubernetes nodes that have the image, and those of `releases`, whose charts are in `released/`."""

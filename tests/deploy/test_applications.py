@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import pytest
 import yaml
 
-from tests.deploy.manual import DIAGNOSIS, PRIVATE_CA, documented_block, nodes, s3_bucket
+from tests.deploy.manual import DIAGNOSIS, PRIVATE_CA, documented_block, nodes, s3_bucket, uninstall_arguments
 from tests.deploy.tools import install_helm_3
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1500)]
@@ -194,7 +194,8 @@ def test_owner_outlasts_a_deleted_secret_and_a_reinstall(shop):
     shop.run("kubectl delete secret raftos-app-shop")
     shop.upgrade(NARROW)
     shop.check_owner()
-    shop.run(f"{shop.helm} uninstall raftos --wait --cascade foreground")
+    uninstall = uninstall_arguments(is_helm_3=shop.helm != "helm")
+    shop.run(f"{shop.helm} {uninstall}")
     shop.upgrade(NARROW)
     shop.check_owner()
     shop.succeeds("kv put shop/x 1", token)

@@ -21,6 +21,7 @@ from tests.deploy.manual import (
     nodes,
     on_workstation,
     s3_bucket,
+    uninstall_arguments,
 )
 from tests.deploy.tools import install_helm_3
 
@@ -163,7 +164,8 @@ def check_restore(operator):
     block = documented_block("-f values.yaml -f restore.yaml")
     steps = [line.strip().removesuffix("&&") for line in block.splitlines()]
     delete_secrets = "kubectl delete secret raftos raftos-backup --ignore-not-found"
-    operator.run(f"helm uninstall raftos --wait --cascade foreground\n{delete_secrets}")
+    uninstall = uninstall_arguments(is_helm_3=operator.namespace == "helm3")
+    operator.run(f"helm {uninstall}\n{delete_secrets}")
     operator.check_rejected(block, IGNORED)
     operator.run("kubectl delete pvc data-raftos-0")
     causes = ["Secret raftos, which does not", "Secret raftos-backup, which does not", '"raftos-0" not found']

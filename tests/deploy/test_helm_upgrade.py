@@ -17,6 +17,7 @@ from tests.deploy.manual import (
     SMALL,
     follow,
     nodes,
+    uninstall_arguments,
     writing,
 )
 
@@ -86,7 +87,7 @@ def test_restarts_lose_no_write_task_or_home(cluster: Kubernetes) -> None:
 def test_reinstall_without_lookup_keeps_the_secret_and_enrolls_the_agents(cluster: Kubernetes) -> None:
     """The manifests are rendered without a cluster, as by Argo CD. The agents' credentials are obsolete."""
     secret = cluster.run(SECRET)
-    cluster.run("helm uninstall raftos --wait --cascade foreground\nkubectl delete secret raftos-agent")
+    cluster.run(f"helm {uninstall_arguments()}\nkubectl delete secret raftos-agent")
     install = f"raftos deploy/helm/raftos --set image.repository={REGISTRY},agents=true"
 
     cluster.run("kubectl get secret raftos -o json > copy.json\nkubectl delete secret raftos", cluster.folder)
