@@ -1,7 +1,7 @@
 """Record a release's stored data, logs and public surface: `python -m tests.compat.record COMMIT`.
 
 Everything is written by the commit's own code. A record is never made again.
-Only the newest release keeps its `surface.txt`.
+Only this version and the previous release keep their `surface.txt`.
 """
 
 import json

@@ -56,6 +56,19 @@ LEVEL_8_COMMANDS = (
     f"task submit --name {KEPT_TASK} --wait -- echo {KEPT_OUTPUT}",
 )
 LEVEL_10_COMMANDS = ("fs mkdir /drafts", "fs mv /drafts /moved", "user disable reader")
+LEVEL_13_COMMANDS = (
+    "chat send room @reader",
+    "chat edit room 1 edited",
+    "fs cp -r /docs /copied",
+    "task submit --name cancelled --label absent=yes -- true",
+    "task cancel cancelled",
+    "node drain n3 --reason maintenance",
+)
+LEVEL_13_QUERIES = (
+    "chat/unread?reader=reader",
+    "chat/mentions?room=room&name=reader",
+    "files/content/copied/big",
+)
 BOOK_SEATS = """
 import sys
 import raftos
@@ -125,6 +138,9 @@ def write(release, home):
     level = json.loads(Api(home).get("/v1/status")).get("level", 0)
     for line in LEVEL_8_COMMANDS * (level >= 8) + LEVEL_10_COMMANDS * (level >= 10):
         cli(line)
+    if level >= 13:
+        for line in LEVEL_13_COMMANDS:
+            cli(line)
     if level >= 10:
         release.run("python", "-c", BOOK_SEATS, "1A", "1B", home=home)
     cli("dev kill 3")
@@ -150,6 +166,8 @@ def write(release, home):
     api = Api(home, sorted(endpoints).index(endpoints[0]))
     queries = QUERIES + LEVEL_2_QUERIES * has_files + LEVEL_5_QUERIES * has_level_5
     queries += LEVEL_6_QUERIES * has_level_6
+    if level >= 13:
+        queries += LEVEL_13_QUERIES
     expected = {query: api.query(query) for query in queries}
     cli("dev kill 2")
     cli("dev stop")
