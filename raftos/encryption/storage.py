@@ -55,6 +55,11 @@ class NodeStorage:
     def is_encrypted(self) -> bool:
         return os.path.lexists(self.keyring_file)
 
+    @property
+    def has_key(self) -> bool:
+        """Whether the node is encrypted, or `unlock` will encrypt it."""
+        return self.is_encrypted or self.source is not None
+
     def keyring(self) -> Keyring | None:
         """None for a node that raftos has not encrypted."""
         found = load_keyring(self.keyring_file)
@@ -194,7 +199,8 @@ def require_encrypted(data: Path, name: str) -> None:
     if not will_encrypt(data):
         raise StartupError(
             f"the cluster is encrypted at rest, but {name} would store its data unencrypted; {SET_KEY}, or "
-            "allow that with --plaintext, and repeat the command"
+            "allow that with --plaintext, and repeat the command. To give up the join, run "
+            f"`raftos node remove {name}`"
         )
 
 

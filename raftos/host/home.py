@@ -137,7 +137,7 @@ class Home:
     def private(self, file: Path) -> Path:
         """The path to write a sensitive file to, so that it is encrypted if the node is."""
         storage = NodeStorage.of(self.config_file)
-        if storage.is_encrypted or storage.source:
+        if storage.has_key:
             self.unlock()
         return storage.protect(file)
 
@@ -417,7 +417,7 @@ class Home:
     def finish(self, client: Client, *, task_user: str | None = None, plaintext: bool = False) -> Config:
         """Start or resume the planned join. The caller then calls `discard_plan`. Raises RaftosError.
 
-        If the cluster rejects a first join, the plan is deleted so that a new one can be made. A new member
+        If the cluster rejects a first join, the plan is deleted so that a new one can be made. A member
         of an encrypted cluster needs a key, or `plaintext`.
         """
         plan = self.plan()
@@ -498,7 +498,7 @@ class Home:
             endpoint=plan.endpoint,
             role=plan.role,
         )
-        if joined.encrypted and plan.replaces is None and not plaintext:
+        if joined.encrypted and not plaintext and not NodeStorage.of(self.config_file).has_key:
             require_encrypted(self.data, plan.name)
         if plan.replaces is not None:
             self.reset(plan.replaces, retained.PURGED if plan.purge else ())

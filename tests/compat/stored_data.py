@@ -114,6 +114,11 @@ class Api:
         return {name: field for name, field in value.items() if name != "revision"}
 
 
+def _commands_of(level):
+    by_first_level = {8: LEVEL_8_COMMANDS, 10: LEVEL_10_COMMANDS, 13: LEVEL_13_COMMANDS}
+    return [line for first, lines in by_first_level.items() if level >= first for line in lines]
+
+
 def write(release, home):
     """Fill a running cluster and end it; returns the expected answer to each query."""
 
@@ -136,11 +141,8 @@ def write(release, home):
         for line in LEVEL_5_COMMANDS + LEVEL_6_COMMANDS * has_level_6 + LEVEL_7_COMMANDS * has_level_7:
             cli(line)
     level = json.loads(Api(home).get("/v1/status")).get("level", 0)
-    for line in LEVEL_8_COMMANDS * (level >= 8) + LEVEL_10_COMMANDS * (level >= 10):
+    for line in _commands_of(level):
         cli(line)
-    if level >= 13:
-        for line in LEVEL_13_COMMANDS:
-            cli(line)
     if level >= 10:
         release.run("python", "-c", BOOK_SEATS, "1A", "1B", home=home)
     cli("dev kill 3")

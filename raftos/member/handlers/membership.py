@@ -20,9 +20,8 @@ Only one change runs at a time. While another is in progress (`Busy`), a request
 from __future__ import annotations
 
 import asyncio
-import sqlite3
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
@@ -64,8 +63,6 @@ from raftos.rpc.cluster import (
 )
 from raftos.state.domains import members
 from raftos.state.domains.access import Use
-from raftos.state.domains.agents import ENCRYPTED
-from raftos.state.domains.agents.domain import with_id
 
 RETRY_S = 0.05
 """Delay before retrying a membership change that is blocked by another one."""
@@ -116,8 +113,7 @@ class MembershipService:
         await self._change(add, deadline)
         found = await self._show(deadline)
         secret = "\n".join(each.hex() for each in self._member.credentials.secrets)
-        others = [each.id for each in found.items if each.role != "none" and each.id != newcomer.id]
-        is_encrypted = self._member.read_now(lambda db: _are_encrypted(db, others))
+        is_encrypted = await self._member.monitor.are_all_encrypted(proof_timeout_s(deadline))
         return Joined(found.cluster, found.cluster_id, found.items, secret, is_encrypted)
 
     async def promote(self, request: Promote, _who: Identity, deadline: float) -> Changed:
@@ -300,12 +296,6 @@ class MembershipService:
             peer_address=known.peer_address if known else "",
             endpoint=known.endpoint if known else "",
         )
-
-
-def _are_encrypted(db: sqlite3.Connection, member_ids: Sequence[str]) -> bool:
-    """Return whether these members are all encrypted. Those that have never run do not count."""
-    nodes = [node for each in member_ids if (node := with_id(db, each))]
-    return bool(nodes) and all(ENCRYPTED in node.labels for node in nodes)
 
 
 def _role_of(member_id: str, status: Status) -> Role:

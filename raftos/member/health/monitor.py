@@ -142,6 +142,16 @@ class ClusterMonitor:
         half_ms = int((time.monotonic() - sent_s) * 500) + 1
         return Reading(report, report.wall_ms - sent_ms - half_ms, half_ms)
 
+    async def are_all_encrypted(self, timeout_s: float) -> bool:
+        """Return whether every member that responds in time is encrypted at rest.
+
+        The labels in the state would not do, because a member that runs no tasks has none.
+        """
+        if ENCRYPTED not in self._report().load:
+            return False
+        readings = await self.readings(timeout_s)
+        return all(ENCRYPTED in reading.report.load for reading in readings.values())
+
     def stores(self, own_store: StoreReport | None) -> dict[str, StoreReport]:
         """On the leader, return the chunk store reports from the last poll, by member id."""
         own = self._config.member_id
@@ -319,7 +329,7 @@ class ClusterMonitor:
             load=report.load,
             trouble=report.lost or report.trouble,
             state_hash=report.state_hash,
-            encrypted="disk_encrypted" in report.load,
+            encrypted=ENCRYPTED in report.load,
             tiers=report.store.tiers if report.store else None,
         )
 

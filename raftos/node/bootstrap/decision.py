@@ -6,6 +6,7 @@
 | some are in a cluster                                     | `Join` it                                  |
 | they are in several clusters                              | `KeepPolling` until all but one stop       |
 | none is in a cluster, and one has `--no-bootstrap`        | `KeepPolling` until a member starts        |
+| only some have an encryption key, without `--plaintext`   | `KeepPolling` until the others have either |
 | all seeds respond, and all hosts found are empty          | `Bootstrap` on the first seed; others poll |
 | some have another secret, and none has this one           | `Abort`                                    |
 | anything else                                             | `KeepPolling`, with the reason             |
@@ -16,9 +17,10 @@ Otherwise a first seed with an emptied disk could replace that cluster with a ne
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from raftos.encryption.key_source import SET_KEY
 from raftos.errors import REJOIN_ADVICE, Denied, RaftosError
 from raftos.rpc.cluster import Founder, Seed
 
@@ -107,19 +109,8 @@ def _decide_bootstrap(own: Seed, answers: Answers) -> Step:
             f"({why.message})"
         )
     responding = [each for each in answers.values() if isinstance(each, Seed)]
-    for each in responding:
-        if each.state == "removed":
-            return KeepPolling(
-                f"{each.name} was removed from a cluster, which may still exist; {REJOIN_ADVICE}"
-            )
-        if each.restores != own.restores:
-            return KeepPolling(
-                f"only one of {each.name} and {own.name} has --restore-from; give it to all or none"
-            )
-        if each.seeds != own.seeds:
-            return KeepPolling(
-                f"{each.name} was started with other seeds than {own.name}; give all the same ones"
-            )
+    if reason := _disagreement(own, responding) or _missing_key(responding):
+        return KeepPolling(reason)
     seeds = [each for host, each in answers.items() if host in own.seeds and isinstance(each, Seed)]
     for attribute in ("id", "name"):
         if len({getattr(each, attribute) for each in seeds}) != len(seeds):
@@ -135,3 +126,27 @@ def _decide_bootstrap(own: Seed, answers: Answers) -> Step:
     if own.restores:
         seeds = [first]
     return Bootstrap(tuple(Founder(each.id, each.name, each.peer_address, each.endpoint) for each in seeds))
+
+
+def _disagreement(own: Seed, seeds: Sequence[Seed]) -> str | None:
+    """Return an error message if a seed would not create the same cluster as `own`; otherwise None."""
+    for each in seeds:
+        if each.state == "removed":
+            return f"{each.name} was removed from a cluster, which may still exist; {REJOIN_ADVICE}"
+        if each.restores != own.restores:
+            return f"only one of {each.name} and {own.name} has --restore-from; give it to all or none"
+        if each.seeds != own.seeds:
+            return f"{each.name} was started with other seeds than {own.name}; give all the same ones"
+    return None
+
+
+def _missing_key(seeds: Sequence[Seed]) -> str | None:
+    """Return an error message if a seed would store in plaintext what another encrypts; otherwise None."""
+    encrypted = [each.name for each in seeds if each.encrypted]
+    undeclared = [each.name for each in seeds if not (each.encrypted or each.allows_plaintext)]
+    if not (encrypted and undeclared):
+        return None
+    return (
+        f"{encrypted[0]} is encrypted at rest, but {undeclared[0]} would store its data unencrypted; "
+        f"{SET_KEY} for {undeclared[0]}, or give it --plaintext, and restart it"
+    )

@@ -33,7 +33,7 @@ from raftos.api.server import Port, Server
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.config import Config, Start, Voter
-from raftos.encryption.storage import require_encrypted
+from raftos.encryption.storage import require_encrypted, will_encrypt
 from raftos.errors import REJOIN_ADVICE, Busy, Conflict, NotEnabled, RaftosError, StartupError
 from raftos.host.rejoin import retire
 from raftos.host.retained import peers_of
@@ -193,6 +193,8 @@ class Bootstrapper:
             seeds=start.seeds,
             restores=start.restore is not None,
             may_bootstrap=start.may_bootstrap,
+            encrypted=will_encrypt(self._folder.data),
+            allows_plaintext=start.plaintext,
         )
 
     async def close(self) -> None:

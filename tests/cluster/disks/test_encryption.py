@@ -441,12 +441,12 @@ def test_new_member_of_an_encrypted_cluster_is_plaintext_only_on_request(
     seeds = ["--seeds", first, "--secret-file", key_file(tmp_path, "2")]
     folder = image.folder / "second"
     monkeypatch.setenv("RAFTOS_ENCRYPTION_KEY_FILE", str(key_file(tmp_path)))
-    with started(image.folder / "home/member", *seeds, "--advertise", first, "--listen", first):
+    # As in the systemd unit and the chart, the first member runs no tasks, so it has no labels.
+    with started(image.folder / "home/member", *seeds, "--advertise", first, "--listen", first, "--no-tasks"):
         monkeypatch.delenv("RAFTOS_ENCRYPTION_KEY_FILE")
         monkeypatch.setenv("RAFTOS_ENDPOINTS", f"https://{first}")
         monkeypatch.setenv("RAFTOS_SECRET_FILE", str(seeds[-1]))
         wait_ready()
-        cli("task", "submit", "--wait", "--label", "disk_encrypted=yes", "--", "true")
         token = json.loads(cli("token", "create", "--role", "member", "-ojson"))["token"]
         address = ["--advertise", LOOPBACK, "--port", second.rpartition(":")[2]]
         with monkeypatch.context() as joining:
@@ -461,10 +461,60 @@ def test_new_member_of_an_encrypted_cluster_is_plaintext_only_on_request(
             assert_refused([program, *arguments], folder)
             daemon = subprocess.Popen([program, *arguments, *apply_remedy(remedy, joining, tmp_path)])
         with daemon, stopping(daemon, folder):
-            expected = {"name": "second", "role": "follower", "encrypted": remedy == "key"}
-            wait_until(
-                "it votes", lambda: expected in json.loads(cli("encryption", "status", "-ojson"))["items"]
-            )
+            wait_until_it_votes("second", is_encrypted=remedy == "key")
+
+
+def wait_until_it_votes(name, *, is_encrypted):
+    expected = {"name": name, "role": "follower", "encrypted": is_encrypted}
+    wait_until("it votes", lambda: expected in json.loads(cli("encryption", "status", "-ojson"))["items"])
+
+
+@pytest.mark.parametrize("remedy", ["key", "plaintext"])
+@pytest.mark.parametrize("way", ["add", "rejoin"])
+def test_local_member_is_plaintext_only_on_request(image, tmp_path, monkeypatch, way, remedy):
+    program = Path(sys.executable).with_name("raftos")
+    folder = image.folder / "home/dev/data/n3"
+    try:
+        with monkeypatch.context() as starting:
+            starting.setenv("RAFTOS_ENCRYPTION_KEY_FILE", str(key_file(tmp_path)))
+            size = "2" if way == "add" else "3"
+            subprocess.run([program, "dev", "start", "--detach", "--nodes", size], check=True, timeout=120)
+        command = [program, "dev", way]
+        if way == "rejoin":
+            subprocess.run([program, "dev", "crash", "3"], check=True, timeout=120)
+            shutil.rmtree(folder)
+            command.append("3")
+        assert_refused(command, folder)
+        subprocess.run([*command, *apply_remedy(remedy, monkeypatch, tmp_path)], check=True, timeout=120)
+        wait_until_it_votes("n3", is_encrypted=remedy == "key")
+    finally:
+        CliRunner().invoke(root, ["dev", "stop"])
+
+
+@pytest.mark.parametrize("remedy", ["key", "plaintext"])
+def test_seeds_with_and_without_a_key_create_a_cluster_only_on_request(image, tmp_path, monkeypatch, remedy):
+    hosts = {name: f"{LOOPBACK}:{free_port()}" for name in ("first", "second")}
+    monkeypatch.setenv("RAFTOS_SEEDS", ",".join(hosts.values()))
+    monkeypatch.setenv("RAFTOS_SECRET_FILE", str(key_file(tmp_path, "2")))
+
+    def seed(name, *options):
+        address = ("--advertise", hosts[name], "--listen", hosts[name])
+        return started(image.folder / name, "--name", name, *address, *options)
+
+    def is_waiting_for_a_key():
+        probe = ["curl", "--silent", "--insecure", "--noproxy", "*", f"https://{hosts['first']}/readyz"]
+        return b"--plaintext" in subprocess.run(probe, check=False, capture_output=True, timeout=30).stdout
+
+    monkeypatch.setenv("RAFTOS_ENCRYPTION_KEY_FILE", str(key_file(tmp_path)))
+    with seed("first"):
+        monkeypatch.delenv("RAFTOS_ENCRYPTION_KEY_FILE")
+        with seed("second"):
+            wait_until("the first seed waits", is_waiting_for_a_key, poll_s=0.2)
+        assert not list(image.folder.glob("second/data/*"))
+        with seed("second", *apply_remedy(remedy, monkeypatch, tmp_path)):
+            wait_ready()
+            nodes = json.loads(cli("encryption", "status", "-ojson"))["items"]
+    assert {node["name"]: node["encrypted"] for node in nodes} == {"first": True, "second": remedy == "key"}
 
 
 @pytest.mark.parametrize("remedy", ["key", "plaintext"])
