@@ -141,6 +141,22 @@ def without_power(*guests):
         assert content.rstrip("\0") == "synced\n"  # ext4 may have stored the new size without the data.
 
 
+@contextmanager
+def uninterrupted_job(admin, site):
+    """Run a job throughout the block, and check that its first attempt then succeeds."""
+    signal_file = "/srv/continue"
+    script = site.directory / "wait.sh"
+    script.write_text(f"until test -e {signal_file}; do sleep 2; done\n")
+    job_id = admin.jobs.submit(script).id
+    wait_until("the job runs", lambda: admin.tasks.show(job_id).state == "running", LIMIT_S, PAUSE_S)
+    yield
+    assert admin.tasks.show(job_id).state == "running"
+    run_on(site.members, f"touch {signal_file}")
+    task = admin.tasks.wait(job_id, timeout_s=LIMIT_S)
+    assert task.state == "succeeded", task
+    assert task.attempt == 1, "the job was restarted"
+
+
 def boot(*guests):
     for guest in guests:
         guest.power_on()
@@ -148,7 +164,9 @@ def boot(*guests):
         guest.wait_until_booted()
 
 
-def run_events(site, admin, clients, job):
+def run_events(site, admin, clients):
+    """Return the job that has run through the faults."""
+
     @contextmanager
     def event(name, *, keeps_quorum=True):
         print(time.ctime(), name)
@@ -160,31 +178,37 @@ def run_events(site, admin, clients, job):
             assert clients.errors == [], name
         clients.errors.clear()
         clients.check_rounds(admin)
+
+    with uninterrupted_job(admin, site), event("upgrade"):
+        upgrade(site)
+
+    job = Job(admin, site.directory)  # Its checkpoints need an upgraded node.
+
+    @contextmanager
+    def fault(name, *, keeps_quorum=True):
+        with event(name, keeps_quorum=keeps_quorum):
+            yield
         job.wait_for_progress()
 
-    attempt = job.show().attempt
-    with event("upgrade"):
-        upgrade(site)
-    assert job.show().attempt == attempt, "the upgrade restarted the job"
-
-    with event("the leader loses power"), without_power(site.leader()):
+    with fault("the leader loses power"), without_power(site.leader()):
         clients.wait_for_rounds()
 
-    with event("the leader is unplugged"):
+    with fault("the leader is unplugged"):
         leader = site.leader()
         leader.unplug()
         clients.wait_for_rounds()
         site.wait_for_status("another member leads", lambda status: status.leader not in {None, leader.name})
         leader.plug_in()
 
-    with event("all hosts lose power", keeps_quorum=False), without_power(*site.members):
+    with fault("all hosts lose power", keeps_quorum=False), without_power(*site.members):
         clients.trouble(1)
 
     for guest in site.members:
-        with event(f"{guest.name} reboots"):
+        with fault(f"{guest.name} reboots"):
             guest.begin_reboot()
             clients.wait_for_rounds()
             boot(guest)
+    return job
 
 
 def read_logs(guests):
@@ -201,8 +225,7 @@ def test_nothing_is_lost_in_an_upgrade_power_cuts_a_partition_and_reboots(tmp_pa
         site = install(guests, tmp_path)
         with site.client() as admin:
             with Clients(site) as clients:
-                job = Job(admin, tmp_path)
-                run_events(site, admin, clients, job)
+                job = run_events(site, admin, clients)
             run_on(guests, f"touch {FINISH_FILE}")
             job.check_result()
             clients.check_rounds(admin)
