@@ -327,10 +327,11 @@ class DevCluster:
         try:
             process = psutil.Process(member.pid)
             same_start = abs(process.create_time() - member.started_s) < START_TIME_TOLERANCE_S
-            ended = process.status() in {psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD}
-            if ended:
-                return None
-            words = process.cmdline()
+            try:
+                words = process.cmdline()
+            except psutil.ZombieProcess:
+                # Its main thread has exited, but locks and ports are held until the last one has.
+                return process if same_start and process.num_threads() > 1 else None
             config = str(self.home(member).config_file)
             # The command line is empty for a moment when a repaired member executes itself again.
             ours = same_start and (not words or config in words)
@@ -344,14 +345,6 @@ class DevCluster:
         """Reap exited child processes, so that they do not remain as zombies."""
         for child in self._children:
             child.poll()
-
-    def _reap_all(self, members: Sequence[Member]) -> None:
-        """Wait for the members' killed processes to exit fully; `process` reports them gone too early."""
-        killed = {member.pid for member in members}
-        for child in self._children:
-            if child.pid in killed:
-                with contextlib.suppress(subprocess.TimeoutExpired):
-                    child.wait(STOP_GRACE_S)
 
     def state(self, member: Member) -> State:
         process = self.process(member)
@@ -428,7 +421,6 @@ class DevCluster:
         for member in chosen:
             self.send(member, signal.SIGKILL)
         self._wait_dead(chosen, STOP_GRACE_S)
-        self._reap_all(chosen)
 
     def crash(self, node: Member) -> None:
         """Kill a node with its supervisor, tasks and services, and wait for them to exit."""

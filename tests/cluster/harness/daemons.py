@@ -118,10 +118,6 @@ class Cluster:
     def kill(self, *members: Member) -> None:
         """SIGKILL the members simultaneously, and wait until their ports and locks are free."""
         self.dev.kill(members)
-        pids = {member.pid for member in members}
-        for child in self.dev._children:
-            if child.pid in pids:
-                child.wait(LIMIT_S)
 
     def stop(self, *members: Member) -> None:
         self.dev.stop(members or self.members)

@@ -21,6 +21,7 @@ from raftos.errors import Conflict, InvalidInput, NotFound, StartupError
 from raftos.host.home import Home
 from raftos.host.ports import LOOPBACK, PORTS, hold_port
 from tests.unit.filling import full_disk
+from tests.waiting import wait_until
 
 
 @pytest.fixture
@@ -118,6 +119,25 @@ def test_reused_pid_is_never_signalled(cluster: DevCluster, unrelated: psutil.Pr
             cluster.pause(member)
     assert unrelated.is_running()
     assert unrelated.status() != psutil.STATUS_STOPPED
+
+
+def test_daemon_lives_until_its_last_thread_has_exited(cluster):
+    """Its locks and ports are held until then, although its main thread is already a zombie."""
+    program = (
+        "import ctypes, threading, time; threading.Thread(target=time.sleep, args=[60]).start(); "
+        "ctypes.CDLL(None).pthread_exit(0)"
+    )
+    member = cluster.members[0]
+    with subprocess.Popen([sys.executable, "-c", program]) as child:
+        try:
+            process = psutil.Process(child.pid)
+            member.pid, member.started_s = child.pid, process.create_time()
+            wait_until("the main thread exits", lambda: process.status() == psutil.STATUS_ZOMBIE)
+            assert cluster.living() == [member]
+            cluster.kill([member])
+            assert child.poll() == -signal.SIGKILL
+        finally:
+            child.kill()
 
 
 @pytest.mark.parametrize("number", [0, 4, 10**18])
