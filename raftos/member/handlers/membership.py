@@ -162,7 +162,10 @@ class MembershipService:
         status = self._member.consensus.status()
         member_ids = (*status.voters, *status.learners)
         if newcomer_id in status.removed:
-            raise Conflict(f"member {newcomer_id} was removed; {REJOIN_ADVICE}")
+            raise Conflict(
+                f"the id {newcomer_id} was removed, and ids are never reused; join again with a new one "
+                "(the CLI generates it when you repeat the command)"
+            )
         if newcomer_id not in member_ids and len(member_ids) >= MAX_PEERS:
             raise LimitReached(f"the cluster has {len(member_ids)} members already; remove one first")
 

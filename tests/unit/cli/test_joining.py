@@ -490,6 +490,16 @@ def test_start_explains_a_missing_member_corrupt_plan_or_orphaned_data(
         Home(folder).begin("n4", "voter")
 
 
+def test_join_that_was_given_up_names_the_remedy_that_works(raftos, cluster, tmp_path):
+    plan = Home(tmp_path / "mine").begin("n4", "voter")
+    with Client() as client:
+        client.members.add(plan.id, "n4", peer_address=plan.peer_address, endpoint=plan.endpoint)
+    remove(plan.id)
+    start = ("start", "--data-dir", str(tmp_path / "mine"), "--prepare", "--join", cluster[0], "--name", "n4")
+    assert "repeat the command" in raftos(*start).stderr
+    assert raftos(*start).exit_code == 0
+
+
 def test_rejected_join_deletes_its_plan(raftos: Raftos, cluster: list[str], tmp_path: Path) -> None:
     folder = tmp_path / "mine"
     start = ("start", "--data-dir", str(folder), "--prepare", "--join", cluster[0])
