@@ -170,7 +170,7 @@ class ColdTier:
     def retire(self) -> None:
         """Forget the tier if it is empty. Raises OSError."""
         large = self._online()
-        if not self.damaged and not any(map(large.names, range(256))) and large.is_present():
+        if not self.damaged and not large.any_name() and large.is_present():
             with self._attaching:
                 (self._hot_folder / RECORD_FILE).unlink()
                 self._record = self._large = None

@@ -127,9 +127,13 @@ class Disk:
         damaged = {name for name in self.damaged() if name[0] == part}
         return sorted({*self._large.names(part), *self.small.names(part), *damaged})
 
+    def any_name(self) -> bytes | None:
+        """The name of one chunk, intact or damaged; None if there is none."""
+        return self.small.any_name() or self._large.any_name() or next(iter(self.damaged()), None)
+
     def is_empty(self) -> bool:
         """Whether the disk has no chunks, intact or damaged."""
-        return not any(map(self.names, range(256))) and not self.small.damaged_files
+        return self.any_name() is None and not self.small.damaged_files
 
     def damaged(self) -> set[bytes]:
         """The large chunks that were set aside as damaged and have not been replaced."""

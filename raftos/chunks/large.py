@@ -195,6 +195,11 @@ class Large:
         except FileNotFoundError:
             return []
 
+    def any_name(self) -> bytes | None:
+        present = self._list_subdirectories()
+        parts = (part for part in range(256) if f"{part:02x}" in present)
+        return next((name for part in parts for name in self.names(part)), None)
+
     def files(self, part: int) -> Iterator[ChunkFile]:
         """Yield the read time, name and size of each chunk whose first byte is `part`."""
         for name in self.names(part):

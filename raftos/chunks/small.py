@@ -102,6 +102,12 @@ class Small:
             )
         )
 
+    def any_name(self) -> bytes | None:
+        found = self._search(
+            lambda file, found: found.update(file.names(0, 255, 1)), lambda file: islice(file.chunks, 1)
+        )
+        return next(iter(found), None)
+
     def peek(self, name: bytes) -> Content | None:
         """A chunk's verified content; None if the lock is busy or on an error, which `read` raises."""
         if not self._reading.acquire(blocking=False):

@@ -70,6 +70,10 @@ class TieredDisk(Disk):
         with self._locks[part]:
             return sorted({*super().names(part), *self.cold.names(part)})
 
+    def any_name(self) -> bytes | None:
+        """Lists each part under its lock, so that it misses no chunk that moves between the tiers."""
+        return next((names[-1] for names in map(self.names, range(256)) if names), None)
+
     def is_empty(self) -> bool:
         return not self.cold.hides_chunks and super().is_empty()
 
@@ -92,7 +96,7 @@ class TieredDisk(Disk):
 
     def is_making_room(self) -> bool:
         """Whether demotion is about to free space on the hot disk. Raises OSError."""
-        return self.cold.has_room and self.is_above(DEMOTE_ABOVE) and any(map(self._large.names, range(256)))
+        return self.cold.has_room and self.is_above(DEMOTE_ABOVE) and bool(self._large.any_name())
 
     def scan(self, limit: int) -> list[ChunkFile]:
         """Update `hot_bytes`, and return the least recently read hot chunks. Raises OSError."""

@@ -31,10 +31,9 @@ class UseMarker:
         # After an error there is no sample, so the next write or deletion tries again.
         with self._lock, suppress(OSError, sqlite3.Error):
             self.sample = None
-            names = next(filter(None, map(self._disk.names, range(256))), None)
-            if names:
+            if name := self._disk.any_name():
                 if not self.exists():
                     write_file(self._file, b"")
-                self.sample = names[-1]
+                self.sample = name
             elif self._disk.is_empty():
                 self._file.unlink(missing_ok=True)
