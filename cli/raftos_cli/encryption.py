@@ -15,6 +15,7 @@ from raftos.encryption.key_source import source_of
 from raftos.encryption.storage import NodeStorage
 from raftos.errors import NotFound
 from raftos.host.home import CONFIG
+from raftos.host.retained import FORMER_CONFIG
 from raftos_cli.common.base import Group, Invocation, pass_invocation
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.start import default_folder
@@ -43,6 +44,8 @@ def _config_file(data_dir: Path | None, config: Path | None) -> Path:
     """Return the configuration file of the selected node. Raises NotFound."""
     file = config or (data_dir or default_folder()) / CONFIG
     if not os.path.lexists(file):
+        if config is None and (former := file.with_name(FORMER_CONFIG)).exists():
+            return former  # Its rejoin is not finished.
         raise NotFound(
             f"there is no {file}; name the node with --data-dir, or set RAFTOS_ENCRYPTION_KEY_FILE when you "
             "create a new one"

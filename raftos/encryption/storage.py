@@ -199,8 +199,8 @@ def require_encrypted(data: Path, name: str) -> None:
     if not will_encrypt(data):
         raise StartupError(
             f"the cluster is encrypted at rest, but {name} would store its data unencrypted; {SET_KEY}, or "
-            "allow that with --plaintext, and repeat the command. To give up the join, run "
-            f"`raftos node remove {name}`"
+            "allow that with --plaintext, and repeat the command. To give up the join, stop its service "
+            f"and run `raftos node remove {name}`"
         )
 
 

@@ -130,7 +130,8 @@ class Home:
     def unlock(self) -> None:
         """Unlock an encrypted node, or encrypt a new one that has a key. Raises RaftosError."""
         storage = NodeStorage.of(self.config_file)
-        if not os.path.lexists(storage.private) or fscrypt.is_locked(storage.private):
+        is_set_up = storage.is_encrypted and os.path.lexists(storage.private)
+        if not is_set_up or fscrypt.is_locked(storage.private):
             storage.unlock()
             storage.protect_contexts()
 
@@ -506,6 +507,7 @@ class Home:
             retained.update_seat(self.config_file, plan.id)
             with contextlib.suppress(OSError):  # The directory remains if it contains chunks or volumes.
                 self.data.rmdir()
+        self.unlock()  # Once configured, a member whose key was unusable could start without one.
         if self._shared_secret is None:
             write_file(self.private(self.secret_file), f"{joined.secret}\n".encode())
         return self.configure(

@@ -159,7 +159,7 @@ def test_pod_removed_while_offline_rejoins(running: StatefulSet) -> None:
     assert running.voters() == ["raftos-0", "raftos-1", "raftos-2"]
 
 
-STEPS = ("seat.json", "incarnation", "member.json", "data/identity.json", "data/state")
+STEPS = ("seat.json", "member.json", "incarnation", "data/identity.json", "data/state")
 
 
 @pytest.mark.nightly

@@ -213,7 +213,7 @@ class Bootstrapper:
 
     async def discover(self) -> Config:
         """Poll the seeds until this member belongs to a cluster. Raises StartupError."""
-        self._own_id = self._folder.own_id()
+        self._own_id = self._folder.unused_id()
         while True:
             own = self.seed()
             responses = await self._seeds.ask_all(own)

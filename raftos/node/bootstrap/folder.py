@@ -9,7 +9,7 @@
         rejoin        asks the next start to rejoin under a new id
         data/         journal, snapshots, state; `removed.json` once it was removed
 
-    empty -> seat.json -> (bootstrap or join) -> incarnation -> member.json: a member
+    empty -> seat.json -> (bootstrap or join) -> member.json -> incarnation: a member
     removed, in a new incarnation -> membership deleted -> seat.json with a new id -> empty
 
 Each file is written durably before the next step, so bootstrap resumes after a crash. An id is never reused
@@ -50,6 +50,7 @@ class Folder:
         self.stopped_id: str | None = None
         """The former id whose tasks this start has stopped."""
         self._restore_file = self._path / "restore.json"
+        self._incarnation_file = self._path / "incarnation"
         self.is_restoring = False
         """Whether this process has file contents left to restore."""
         self.restore_problem: str | None = None
@@ -95,7 +96,7 @@ class Folder:
         """Record that the member is in the cluster, by saving the id that changes if its host is replaced."""
         if not self.belonged_in_this_incarnation():
             with self._writing():
-                write_file(self._path / "incarnation", self._incarnation)
+                write_file(self._incarnation_file, self._incarnation)
 
     def belonged_in_this_incarnation(self) -> bool:
         """Return whether the member has been in the cluster since its host was last replaced.
@@ -103,7 +104,7 @@ class Folder:
         If so, a removed member must not rejoin automatically.
         """
         try:
-            return (self._path / "incarnation").read_bytes() == self._incarnation
+            return self._incarnation_file.read_bytes() == self._incarnation
         except OSError:
             return False
 
@@ -130,11 +131,17 @@ class Folder:
         except (OSError, KeyError, msgspec.MsgspecError) as error:
             raise StartupError(f"cannot read {file}: {error}; remove it to generate a new id") from error
 
+    def unused_id(self) -> str:
+        """Return the id under which to join: a new one, if the saved one has been a member's."""
+        return self.generate_id() if self._incarnation_file.exists() else self.own_id()
+
     def generate_id(self) -> str:
         """Generate and save a new member id. The directory must have no journal."""
         minted = secrets.token_hex(8)
         with self._writing():
             write_json(self._path / retained.SEAT, {"id": minted})
+            self._incarnation_file.unlink(missing_ok=True)
+            sync_folder(self._path)
         return minted
 
     def save_membership(
@@ -142,8 +149,8 @@ class Folder:
     ) -> Config:
         """Durably save the configuration that makes this directory a member's, and return it."""
         config = self.new_config(cluster, cluster_id, self.own_id(), voters, joined=joined)
-        self.record_incarnation()
         config = self.update_addresses(config)
+        self.record_incarnation()
         with self._writing():
             (self._path / retained.FORMER_CONFIG).unlink(missing_ok=True)
         return config

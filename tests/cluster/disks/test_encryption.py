@@ -9,7 +9,7 @@ import signal
 import subprocess
 import sys
 import tempfile
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import msgspec
@@ -485,10 +485,88 @@ def test_local_member_is_plaintext_only_on_request(image, tmp_path, monkeypatch,
             shutil.rmtree(folder)
             command.append("3")
         assert_refused(command, folder)
+        mistyped = {**os.environ, "RAFTOS_ENCRYPTION_KEY_FILE": str(tmp_path / "absent")}
+        assert subprocess.run(command, check=False, env=mistyped, timeout=120).returncode != 0
+        assert subprocess.run([program, "dev", "restart", "3"], check=False, timeout=120).returncode != 0
+        assert not list(folder.glob("data/*"))
         subprocess.run([*command, *apply_remedy(remedy, monkeypatch, tmp_path)], check=True, timeout=120)
         wait_until_it_votes("n3", is_encrypted=remedy == "key")
     finally:
         CliRunner().invoke(root, ["dev", "stop"])
+
+
+@pytest.fixture
+def third_seed(image, tmp_path, monkeypatch):
+    """The options of a third seed, beside two encrypted ones. The test's environment has no key."""
+    hosts = {name: f"{LOOPBACK}:{free_port()}" for name in ("first", "second", "third")}
+    options = {name: ("--name", name, "--advertise", at, "--listen", at) for name, at in hosts.items()}
+    monkeypatch.setenv("RAFTOS_SEEDS", ",".join(hosts.values()))
+    monkeypatch.setenv("RAFTOS_ENDPOINTS", f"https://{hosts['first']}")
+    monkeypatch.setenv("RAFTOS_SECRET_FILE", str(key_file(tmp_path, "2")))
+    monkeypatch.setenv("RAFTOS_TASKS", "false")
+    with ExitStack() as running:
+        with monkeypatch.context() as starting:
+            apply_remedy("key", starting, tmp_path)
+            for name in ("first", "second"):
+                running.enter_context(started(image.folder / name, *options[name]))
+        yield options["third"]
+
+
+def wait_until_third_votes(*, is_encrypted):
+    wait_ready()
+
+    def votes():
+        with Client(timeout_s=30) as client:
+            nodes = client.status().nodes
+        return [
+            node.id
+            for node in nodes
+            if (node.name, node.encrypted) == ("third", is_encrypted) and node.role in {"follower", "leader"}
+        ]
+
+    return wait_until("it votes", votes, 60)
+
+
+@pytest.mark.parametrize("lost", [["data*"], ["data*", "member.*"]], ids=["repair", "only its id"])
+def test_member_that_lost_its_data_and_keyring_needs_the_key(third_seed, image, tmp_path, monkeypatch, lost):
+    folder = image.folder / "third"
+    with monkeypatch.context() as starting:
+        apply_remedy("key", starting, tmp_path)
+        with started(folder, *third_seed):
+            old_id = wait_until_third_votes(is_encrypted=True)
+            cli("kv", "put", "key", "value")
+    for entry in [each for pattern in lost for each in folder.glob(pattern)]:
+        shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
+    command = [Path(sys.executable).with_name("raftos"), "start", "--data-dir", folder, *third_seed]
+    for _ in range(2):  # As a service manager restarts it.
+        done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60)
+        assert "would store its data unencrypted" in done.stderr
+    assert not list(folder.glob("data/state"))
+    if "raftos encryption enable" in done.stderr:
+        cli("encryption", "enable", "--key-file", key_file(tmp_path), "--data-dir", folder)
+    with started(folder, *third_seed, *apply_remedy("key", monkeypatch, tmp_path)):
+        assert wait_until_third_votes(is_encrypted=True) != old_id
+
+
+def test_plaintext_member_can_be_encrypted_after_its_rejoin_was_rejected(third_seed, image, tmp_path):
+    folder = image.folder / "third"
+    with started(folder, *third_seed, "--plaintext"):
+        wait_until_third_votes(is_encrypted=False)
+        with Client(timeout_s=30) as client:
+            client.files.put("/file", b"content")
+    cli("start", "--rejoin", "--offline", "--data-dir", folder)
+    command = [Path(sys.executable).with_name("raftos"), "start", "--data-dir", folder, *third_seed]
+    assert subprocess.run(command, check=False, timeout=90).returncode == 1
+    cli("encryption", "enable", "--key-file", key_file(tmp_path), "--data-dir", folder)
+    with started(folder, *third_seed):
+        wait_until_third_votes(is_encrypted=True)
+
+
+def test_unlocked_member_without_its_keyring_is_rejected_before_a_rejoin(node, tmp_path):
+    cli("encryption", "enable", "--key-file", key_file(tmp_path))
+    (node.folder / "data.keyring").unlink()
+    rejoin = CliRunner().invoke(root, ["start", "--rejoin", "--prepare", "--timeout", "1"])
+    assert "data.keyring is missing" in rejoin.stderr
 
 
 @pytest.mark.parametrize("remedy", ["key", "plaintext"])

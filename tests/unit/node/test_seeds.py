@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import shutil
 from itertools import count
 from pathlib import Path
 
@@ -180,6 +181,17 @@ def test_reset_of_a_removed_member_resumes_after_a_crash(tmp_path: Path) -> None
         assert made.is_removed is False
         assert made.config() is None
         assert made.own_id() != old_id
+
+
+def test_id_is_replaced_only_if_it_has_been_a_members(tmp_path):
+    """With an empty journal, the old id could vote twice in a term, or against a committed entry."""
+    folder = member(tmp_path)
+    old_id = folder.own_id()
+    folder.config_file.unlink()
+    shutil.rmtree(folder.data)
+    new_id = folder.unused_id()
+    assert new_id != old_id
+    assert folder.unused_id() == new_id
 
 
 @pytest.mark.parametrize("lost", [["member.json"], ["member.json", "data/identity.json"]])
