@@ -91,6 +91,20 @@ def test_flipped_bit_is_detected_and_the_replica_set_aside(
     assert not disk.damaged()
 
 
+@pytest.mark.parametrize(("size_bytes", "is_damaged"), [(SHORT, False), (LONG, False), (LONG, True)])
+def test_disk_is_empty_only_without_any_chunk(disk, tmp_path, size_bytes, is_damaged):
+    assert disk.is_empty()
+    name = keep(disk, random_bytes(size_bytes))
+    if is_damaged:
+        flip(next(tmp_path.glob("chunks/*/*")), 0)
+        with pytest.raises(Damaged):
+            read(disk, name)
+    assert disk.any_name() == name
+    assert not disk.is_empty()
+    disk.remove([name])
+    assert disk.is_empty()
+
+
 @pytest.mark.slow
 def test_flipped_bits_lose_only_the_affected_small_chunks(tmp_path: Path) -> None:
     """Whichever page is hit, each chunk reads correctly or raises, and can be stored again."""

@@ -76,6 +76,7 @@ def test_find_rejects_a_search_that_cannot_match(raftos, stored, arguments, code
     assert raftos("fs", "find", *arguments).exit_code == code
 
 
+@pytest.mark.slow
 def test_find_lists_each_folder_once_across_pages(raftos):
     with Client() as client:
         client.files.put_many([(f"/m/{number % 2}/{number}", b"") for number in range(1_100)])

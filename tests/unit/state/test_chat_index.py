@@ -54,7 +54,7 @@ def all_pages(feeder, text, room):
     return [(each.room, each.sequence) for page in pages for each in page.items]
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [0, *(pytest.param(each, marks=pytest.mark.slow) for each in range(1, 4))])
 def test_results_match_a_model_however_far_the_index_lags(feeder, seed):
     source = random.Random(seed)
     words = ["alpha", "beta", "gamma", "größe", "車"]
