@@ -1,6 +1,6 @@
 # The image of members and agents. From the root of the repository:
 #
-#   docker build -f deploy/Dockerfile -t raftos:0.12.0 .
+#   docker build -f deploy/Dockerfile -t raftos:0.13.0 .
 #
 # Debian's Python receives the distribution's security updates. The libraries in requirements/dev.txt are pinned.
 # Set PYTHON to a version, such as 3.13, to build on Docker's image of that Python instead.

@@ -7,7 +7,7 @@
 name: raftos
 
 x-member: &member
-  image: raftos:0.12.0
+  image: raftos:0.13.0
   build: &build
     context: ..
     dockerfile: deploy/Dockerfile
@@ -35,7 +35,7 @@ x-member: &member
 services:
   # Generates the cluster secret on the first start.
   secret:
-    image: raftos:0.12.0
+    image: raftos:0.13.0
     build: *build
     entrypoint: [sh, -euc]
     command:
@@ -50,7 +50,7 @@ services:
 
   # Creates the agent's join token on the first start.
   token:
-    image: raftos:0.12.0
+    image: raftos:0.13.0
     build: *build
     environment:
       RAFTOS_SEEDS: n1,n2,n3
@@ -69,7 +69,7 @@ services:
 
   # Runs as root in order to run tasks as other users, who cannot read its token.
   agent:
-    image: raftos:0.12.0
+    image: raftos:0.13.0
     build: *build
     hostname: agent
     # Waits for the token, because podman-compose 1.0 ignores the condition below.

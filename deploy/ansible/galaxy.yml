@@ -1,7 +1,7 @@
 ---
 namespace: raftos
 name: cluster
-version: 0.12.0
+version: 0.13.0
 description: Installs, changes and upgrades a raftos cluster on Debian and Ubuntu hosts
 readme: README.md
 authors: [The raftos contributors]

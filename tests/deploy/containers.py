@@ -21,10 +21,10 @@ from tests.deploy.manifests import DEPLOY
 from tests.deploy.tools import locked, output, program
 
 ROOT = DEPLOY.parent
-IMAGE = "raftos:0.12.0"
+IMAGE = "raftos:0.13.0"
 REGISTRY = "registry.example/raftos"
-LAST_RELEASE = "0.11.0"
-RELEASES = {"0.3.0": "69f7414", "0.9.0": "dc556d9", LAST_RELEASE: "dc82a79"}
+LAST_RELEASE = "0.12.0"
+RELEASES = {"0.3.0": "69f7414", "0.9.0": "dc556d9", LAST_RELEASE: "235aa7d1"}
 SOURCES = (
     "LICENSE",
     "README.md",

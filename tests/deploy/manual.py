@@ -22,7 +22,7 @@ from tests.network import namespaces
 from tools.markdown import blocks
 
 PAGES = sorted(ROOT.glob("docs/operations/*.md"))
-VERSIONS = (f"{REGISTRY}:0.12.0", f"{REGISTRY}:0.13.0")
+VERSIONS = (f"{REGISTRY}:0.13.0", f"{REGISTRY}:0.14.0")
 WRITING = (ROOT / "tests" / "deploy" / "writing.py").read_text()
 SMALL = "resources.requests.cpu=50m"
 IN_FLIGHT = 16

@@ -92,8 +92,8 @@ def test_recipe_ends_with_a_result_a_restored_backup_and_a_new_image(cluster, bu
     run(restore.replace("\n", f"\n{COPY.format('configmap storage-ca', 'drill')}\n", 1))
     assert content in run(read)
     run("kubectl exec -n drill raftos-1 -- raftos fs rm /home/ann/total.py; kubectl delete namespace drill")
-    run(upgrade.replace("VERSION", "0.13.0"))
+    run(upgrade.replace("VERSION", "0.14.0"))
     assert (
-        run(f"kubectl get pods -l {MEMBERS} -o jsonpath={{..spec.containers..image}}").count(":0.13.0") == 3
+        run(f"kubectl get pods -l {MEMBERS} -o jsonpath={{..spec.containers..image}}").count(":0.14.0") == 3
     )
     assert follow(cluster, None, "raftos fs cat /home/ann/total.py") == content

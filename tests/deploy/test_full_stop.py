@@ -68,7 +68,7 @@ def test_helm_release_is_upgraded_only_with_all_members_stopped(cluster):
     old.fill("m1")
 
     check_refused(
-        cluster, "helm upgrade raftos deploy/helm/raftos --reuse-values --set image.tag=0.12.0", "floor"
+        cluster, "helm upgrade raftos deploy/helm/raftos --reuse-values --set image.tag=0.13.0", "floor"
     )
     add_guard = f"helm upgrade raftos ./released/{OLD_RELEASE} --reuse-values --set safeRollout.enabled=true"
     cluster.run(add_guard, cluster.folder)

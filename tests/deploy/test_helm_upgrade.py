@@ -63,7 +63,7 @@ def check_homes(cluster: Kubernetes) -> None:
 
 def test_upgrade_keeps_homes(cluster: Kubernetes) -> None:
     found = json.loads(follow(cluster, None, "raftos status -o json"))
-    assert {node["version"] for node in found["nodes"]} == {"0.12.0"}
+    assert {node["version"] for node in found["nodes"]} == {"0.13.0"}
     check_homes(cluster)
 
 

@@ -62,7 +62,7 @@ def test_upgrade_from_the_last_release(cluster):
     assert [each["version"] for each in members(cluster).values()] == [LAST_RELEASE] * 3
     with writing(cluster, "--mixed", "upgrade"):
         follow(cluster, "safeRollout.enabled=true --set", READY)
-    assert [each["version"] for each in members(cluster).values()] == ["0.12.0"] * 3
+    assert [each["version"] for each in members(cluster).values()] == ["0.13.0"] * 3
 
 
 def test_rollback_from_five_to_three_then_drain(cluster):

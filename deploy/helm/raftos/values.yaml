@@ -7,7 +7,7 @@ fullnameOverride: ""
 # A Secret whose key `secret` has the cluster secret. By default, a Job creates the Secret NAME if it is missing.
 existingSecret: ""
 
-# A string such as registry.example/raftos:0.12.0, or a map. Left unset so that Helm merges either form.
+# A string such as registry.example/raftos:0.13.0, or a map. Left unset so that Helm merges either form.
 # image:
 #   repository: ""   # default: imageRepository in Chart.yaml
 #   tag: ""          # default: the chart's appVersion, so that a newer chart upgrades raftos

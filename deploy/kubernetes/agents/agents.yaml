@@ -24,7 +24,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: agent
-          image: raftos:0.12.0
+          image: raftos:0.13.0
           args: [start, --agent]
           env:
             - name: POD_NAMESPACE

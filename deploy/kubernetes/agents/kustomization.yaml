@@ -7,4 +7,4 @@ resources:
 images:
   - name: raftos
     newName: raftos
-    newTag: 0.12.0
+    newTag: 0.13.0

@@ -34,7 +34,7 @@ spec:
           # Prune only after a successful backup.
           initContainers:
             - name: create
-              image: raftos:0.12.0
+              image: raftos:0.13.0
               command: [tini, --, python3, /opt/backup/backup.py]
               args: [create, "$(BACKUP_TARGET)"]
               envFrom:
@@ -53,7 +53,7 @@ spec:
                 - {name: tmp, mountPath: /tmp}
           containers:
             - name: prune
-              image: raftos:0.12.0
+              image: raftos:0.13.0
               args: [backup, prune, "$(BACKUP_TARGET)", --keep=7]
               envFrom:
                 - configMapRef: {name: raftos-backup}
@@ -106,7 +106,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: maxage
-          image: raftos:0.12.0
+          image: raftos:0.13.0
           command: [tini, --, python3, /opt/backup/backup.py]
           args: [maxage, --schedule, SCHEDULE]  # kustomization.yaml copies the schedule here.
           envFrom:

@@ -22,4 +22,4 @@ replacements:
 images:
   - name: raftos
     newName: raftos
-    newTag: 0.12.0
+    newTag: 0.13.0

@@ -42,7 +42,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: raftos
-          image: raftos:0.12.0
+          image: raftos:0.13.0
           args: [start]
           env:
             - name: POD_NAME

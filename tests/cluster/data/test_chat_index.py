@@ -7,9 +7,7 @@ from itertools import islice
 import pytest
 
 from bench.harness.chat_posts import prose
-from raftos import Client
-from raftos.levels import LEVEL, MIN_LEVEL
-from tests.compat.releases import CURRENT, PREVIOUS, build
+from tests.compat.releases import PREVIOUS, build
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]
@@ -76,28 +74,3 @@ def test_index_is_built_on_demand_and_follows_the_state(cluster, tmp_path):
     assert cluster.cli("chat", "rm", "small", "--yes").exit_code == 0
     assert found_by_each("password") == [[]] * 3
     wait_until("the room's words are erased", lambda: not is_indexed(cluster, "xylophone3"), limit_s=90)
-
-
-def test_searches_work_throughout_a_rolling_upgrade(tmp_path, monkeypatch):
-    previous = build(PREVIOUS, tmp_path / "previous")
-    monkeypatch.setenv("RAFTOS_HOME", str(tmp_path))
-    try:
-        previous.cli("dev", "start", "--detach", home=tmp_path)
-        with Client(timeout_s=30) as client:
-            client.chat.create("r")
-            client.chat.send("r", "a needle", sender="ann")
-            for text in islice(prose(), 30):
-                client.chat.send("r", " ".join([text] * 200), sender="ann")
-            for number in (1, 2, 3):
-                assert client.status().level == MIN_LEVEL
-                CURRENT.cli("dev", "restart", number, home=tmp_path)
-                client.chat.edit("r", 1, f"needle {number}", sender="ann")
-                for node in client.status().nodes:
-                    with Client([node.endpoint]) as member:
-                        assert [each.text for each in member.chat.search("needle")] == [f"needle {number}"]
-            wait_until("the new level is enabled", lambda: client.status().level == LEVEL)
-            assert "needle 3" in previous.cli("chat", "search", "needle", home=tmp_path)
-            wait_until("a member has its own index", lambda: list(tmp_path.rglob("state/search/*.index")))
-            assert not client.status().alarms
-    finally:
-        CURRENT.cli("dev", "stop", home=tmp_path, check=False)

@@ -10,6 +10,7 @@ from deploy.ansible.plugins.plugin_utils.planner.specs import spec_of
 from deploy.ansible.plugins.plugin_utils.planner.survey import Survey
 from deploy.ansible.plugins.plugin_utils.planner.types import Build, Saved
 from deploy.ansible.plugins.plugin_utils.variables import read_request
+from raftos.levels import MIN_LEVEL
 
 
 def kind_of(host):
@@ -129,7 +130,7 @@ class Fleet:
     def backup(self, host, target="/mnt/backup"):
         self.request("backup", {"host": host, "target": target, "environment": {"KEY": "k"}})
 
-    def upgrade(self, level=12):
+    def upgrade(self, level=MIN_LEVEL):
         """Choose a build whose floor is the level before its own."""
         self.build = Build("2", int(level), min_level=int(level) - 1)
 

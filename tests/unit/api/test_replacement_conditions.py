@@ -1,12 +1,7 @@
 """A policy, a user or a secret is replaced only if it is as its writer expects."""
 
-import math
-
 import pytest
 
-from raftos.levels import MIN_LEVEL
-from raftos.state.domains import members
-from tests.unit import enabling
 from tests.unit.api.harness import run
 
 CASES = {
@@ -48,18 +43,3 @@ def test_condition_holds_only_for_the_current_value(tmp_path, command):
         assert await outcome(first) == "ok"
 
     run(tmp_path, scenario)
-
-
-@pytest.mark.parametrize("command", CASES)
-def test_condition_is_not_enabled_during_a_rolling_upgrade(tmp_path, monkeypatch, command):
-    """The dashboard relies on this code to send the command without the condition."""
-    monkeypatch.setattr(enabling, "LEVEL", MIN_LEVEL)
-    first, _, if_absent, _ = CASES[command]
-
-    async def scenario(api):
-        await api.member.submit_own(members.Register("id-n3", "n3", "", "", "0.11.0", MIN_LEVEL), math.inf)
-        response = await api.post(f"/v1/{command}", {"name": "team", **first, **if_absent})
-        assert response.json["error"]["code"] == "not_enabled"
-        assert (await api.post(f"/v1/{command}", {"name": "team", **first})).status == 200
-
-    run(tmp_path, scenario, names=["n1", "n2", "n3"])

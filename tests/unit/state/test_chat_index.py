@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from raftos.errors import BuildingIndex, NotReady
-from raftos.levels import MIN_LEVEL
+from raftos.levels import LOCAL_INDEX_SINCE
 from raftos.member.search_indexer import SearchIndexer
 from raftos.state import db_files, reader, search_index
 from raftos.state.command import Ok
@@ -208,7 +208,7 @@ def test_small_segments_are_merged(indexed):
 
 
 def test_upgrade_overwrites_the_index_in_the_state(feeder):
-    enabled(feeder.machine, MIN_LEVEL)
+    enabled(feeder.machine, LOCAL_INDEX_SINCE - 1)
     feeder.do(Create("r"), *(post(f"SWORDFISH {number}" * 50) for number in range(200)))
     steps = feeder.due()
     settle(feeder)
@@ -252,7 +252,7 @@ def test_long_messages_among_short_ones_are_read_in_small_batches(feeder, monkey
 @pytest.mark.real_time
 @pytest.mark.parametrize(("count", "is_built"), [(2, False), (40, True)])
 async def test_upgrade_replaces_the_index_of_a_large_chat_without_a_search(feeder, count, is_built):
-    enabled(feeder.machine, MIN_LEVEL)
+    enabled(feeder.machine, LOCAL_INDEX_SINCE - 1)
     feeder.do(Create("r"), *[post("password swordfish")] * count)
     indexer = SearchIndexer(feeder.machine)
     await indexer._update()

@@ -7,7 +7,7 @@ import unicodedata
 
 import pytest
 
-from raftos.levels import MIN_LEVEL
+from raftos.levels import LOCAL_INDEX_SINCE
 from raftos.state import fulltext, unicode14
 from raftos.state.domains.chat import Create, Edit, Redact, Search
 from raftos.state.search_terms import index_text
@@ -44,7 +44,7 @@ def test_old_messages_stay_searchable_while_they_are_indexed_again(feeder, monke
     monkeypatch.setattr(fulltext.FoldedText, "_step_texts", 2)
     feeder.do(Create("r"), *(post(f"common 车站开会 word{number}") for number in range(1, 8)))
     settle(feeder)
-    enabled(feeder.machine, MIN_LEVEL)
+    enabled(feeder.machine, LOCAL_INDEX_SINCE - 1)
     feeder.do(post("common new"), Redact("r", 6, "ann"), Edit("r", 7, "common 开会 edited", "ann"))
     while steps := feeder.due():
         assert [at for _, at in found(feeder, "common")] == [8, 7, 5, 4, 3, 2, 1]
@@ -61,7 +61,7 @@ def test_both_older_indexes_are_emptied_once_the_newest_has_caught_up(feeder, mo
     settle(feeder)
     enabled(feeder.machine, 5)
     feeder.do(*feeder.due()[:2])
-    enabled(feeder.machine, MIN_LEVEL)
+    enabled(feeder.machine, LOCAL_INDEX_SINCE - 1)
     feeder.ok(Redact("r", 3, "ann"))
     while steps := feeder.due():
         assert [at for _, at in found(feeder, "کلید")] == [7, 6, 5, 4, 2, 1]

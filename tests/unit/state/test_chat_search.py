@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 
 from raftos.errors import InvalidInput
-from raftos.levels import LEVEL, MIN_LEVEL
+from raftos.levels import LEVEL, LOCAL_INDEX_SINCE
 from raftos.state import fulltext, storage
 from raftos.state.command import Command, Ok
 from raftos.state.domains import chat
@@ -21,7 +21,7 @@ from tests.unit.state.feeder import Feeder
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("level", [MIN_LEVEL, LEVEL])
+@pytest.mark.parametrize("level", [LOCAL_INDEX_SINCE - 1, LEVEL])
 def test_search_finds_words_phrases_and_prefixes_newest_first(
     feeder: Feeder, monkeypatch: pytest.MonkeyPatch, level: int
 ) -> None:
@@ -71,7 +71,7 @@ def test_search_finds_words_phrases_and_prefixes_newest_first(
         settle(feeder)
 
 
-@pytest.mark.parametrize("level", [MIN_LEVEL, LEVEL])
+@pytest.mark.parametrize("level", [LOCAL_INDEX_SINCE - 1, LEVEL])
 def test_search_reflects_edits_redactions_and_trims(feeder: Feeder, level: int) -> None:
     enabled(feeder.machine, level)
     feeder.do(Create("r", keep_messages=3), *(post(f"word{number} same") for number in range(1, 5)))

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from raftos.client.flows.drivers import _COMMAND as DRIVER_COMMAND
 from raftos.client.flows.drivers import EMPTY_JOB_SHA256
 from raftos.client.flows.scheduled import _COMMAND as SCHEDULED_COMMAND
-from raftos.levels import MIN_LEVEL
+from raftos.levels import FAILURE_NOTICES_SINCE
 from raftos.state.domains import chat
 from raftos.state.domains.access import Origin, PutUser, SetPolicy
 from raftos.state.domains.tasks import Cancel, Ending, Finish, Retry, Show, Spec, Submit, task_of
@@ -275,10 +275,10 @@ def test_trigger_stops_failing_once_its_whole_flow_has_succeeded(cluster):
 
 def test_previous_level_lacks_the_option_and_still_runs_flows(feeders):
     cluster = feeders()
-    enabled(cluster.machine, MIN_LEVEL)
+    enabled(cluster.machine, FAILURE_NOTICES_SINCE - 1)
     cluster.ok(PutUser("dev", "admin"))
     cluster.ok(chat.Create("ops"))
-    assert required_level(Submit(NOTIFYING)) > MIN_LEVEL
+    assert required_level(Submit(NOTIFYING)) >= FAILURE_NOTICES_SINCE
     run, origin = fired(cluster, notify=None)
     first = step(cluster, "first", spec=TRUE, origin=origin)
     end(cluster, first, 1)

@@ -15,7 +15,7 @@ from .planner.types import Build
 CONSTRAINTS = Path(__file__).parents[2] / "constraints.txt"
 WHEEL = "raftos_cluster-*.whl"
 BUILD_TIMEOUT_S = 600
-MIN_LEVEL = 12
+MIN_LEVEL = 13
 """That of the previous release, which a rollback installs."""
 
 

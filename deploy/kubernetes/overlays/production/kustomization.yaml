@@ -6,7 +6,7 @@ resources:
 images:
   - name: raftos
     newName: raftos
-    newTag: 0.12.0
+    newTag: 0.13.0
 # Run `raftos node remove` before scaling down.
 replicas:
   - name: raftos

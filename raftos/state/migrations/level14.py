@@ -1,0 +1,8 @@
+"""The schema changes of feature level 14."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+
+ACTIONS: tuple[str | Callable[[sqlite3.Connection], None], ...] = ()
