@@ -2,7 +2,7 @@
 
     0  ok                       3  not found                     5  no quorum, unreachable, outcome unknown
     1  failed                   4  conflict (version, exists)    6  denied
-    2  bad usage or input     130  interrupted
+    2  bad usage or input     130  interrupted                 141  stdout was closed; see closed_pipe.py
 
 An expected error prints a message and a hint on stderr, or one JSON object with `-o json`. An unexpected
 error is a bug: it prints a traceback and says where to report it.
@@ -23,6 +23,7 @@ import click
 from raftos.common.portable import IS_LINUX, require_linux
 from raftos.errors import ErrorBody, InvalidInput, RaftosError
 from raftos_cli.common.base import Group, Invocation
+from raftos_cli.common.closed_pipe import exit_code_after_broken_pipe, ignoring_closed_stdout
 from raftos_cli.common.hints import hint_for, hint_for_usage
 from raftos_cli.common.output import AS_JSON, report_error
 from raftos_cli.summaries import SUMMARIES
@@ -129,7 +130,8 @@ class Root(Group):
         as_json = wants_json(arguments, otherwise=run.output.as_json)
         try:
             code = super().main(arguments, prog_name="raftos", standalone_mode=False, obj=run)
-            sys.stdout.flush()
+            with ignoring_closed_stdout():  # The command has ended, so its exit code stands.
+                sys.stdout.flush()
         except click.ClickException as error:
             return _usage(error, as_json=as_json)
         except RaftosError as error:
@@ -137,8 +139,6 @@ class Root(Group):
             return error.exit_code
         except (KeyboardInterrupt, click.Abort):
             return INTERRUPTED
-        except BrokenPipeError:
-            return _handle_broken_pipe()
         except OSError as error:
             return _report_os_error(error, as_json=as_json)
         except UnicodeEncodeError as error:
@@ -168,7 +168,8 @@ class Root(Group):
         try:
             return super().invoke(ctx)
         except BrokenPipeError:
-            return _handle_broken_pipe()  # Handle a closed stdout here, because click would exit with code 1.
+            # Handled here, because click would exit with code 1.
+            return exit_code_after_broken_pipe(is_only_printing=ctx.obj.is_only_printing)
 
 
 def wants_json(arguments: Sequence[str], *, otherwise: bool = False) -> bool:
@@ -193,12 +194,6 @@ def _usage(error: click.ClickException, *, as_json: bool) -> int:
         body, as_json=as_json, hint=hint_for_usage(context.command_path if context else "raftos", option)
     )
     return InvalidInput.exit_code
-
-
-def _handle_broken_pipe() -> int:
-    """Exit quietly after the reader closed stdout, as in `raftos kv ls | head`."""
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-    return 0
 
 
 def _report_os_error(error: OSError, *, as_json: bool) -> int:

@@ -19,6 +19,8 @@ from typing import Any
 
 import psutil
 
+from raftos.common.portable import available_signals
+
 GRACE_S = 5.0
 POLL_S = 0.05
 PR_SET_CHILD_SUBREAPER = 36
@@ -112,9 +114,10 @@ def _is_alive(process: psutil.Process) -> bool:
 
 @contextmanager
 def _deferring_signals() -> Iterator[None]:
-    """Run the handlers of SIGINT and SIGTERM after the block. Children would inherit a signal mask."""
+    """Run the handlers of terminating signals after the block. Children would inherit a signal mask."""
     received: list[int] = []
-    numbers = (signal.SIGINT, signal.SIGTERM) if threading.current_thread() is threading.main_thread() else ()
+    is_main = threading.current_thread() is threading.main_thread()
+    numbers = available_signals("SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT") if is_main else ()
     try:
         with ExitStack() as handlers:
             for number in numbers:

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftos.errors import RaftosError, Unavailable
+from raftos_cli.common.closed_pipe import ignoring_closed_stdout, only_prints
 from raftos_cli.common.grammar import aliases_of, creating
 from raftos_cli.common.hints import hint_for, suggest_command
 from raftos_cli.common.output import FORMATS, Output, report_error
@@ -61,6 +62,8 @@ class Invocation:
         self.command = "raftos"
         self.is_served = False
         """If true, the command reports outages itself, so no "waiting for the cluster" notice is shown."""
+        self.is_only_printing = False
+        """If true, a reader that closes stdout early is no failure."""
         self._warned: set[str] = set()
 
     @property
@@ -386,10 +389,17 @@ class Command(click.Command):
     def invoke(self, ctx: click.Context) -> Any:
         run = ctx.ensure_object(Invocation)
         run.command = ctx.command_path
+        run.is_only_printing = only_prints(ctx.command_path.partition(" ")[2], ctx.params)
         if run.wait_timeout_s and (ctx.params.get("wait") is False or ctx.params.get("detach")):
             raise click.UsageError("--wait-timeout does not apply without --wait, or with --detach.", ctx)
         with nullcontext() if isinstance(self, Group) else run.input_warnings():
             return super().invoke(ctx)
+
+    def get_help_option(self, ctx: click.Context) -> click.Option | None:
+        option = super().get_help_option(ctx)
+        if option is not None:
+            option.callback = _show_help
+        return option
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         own: list[tuple[str, str]] = []
@@ -411,6 +421,13 @@ class Command(click.Command):
             with formatter.section("Examples"):
                 for line in self.examples:
                     formatter.write(f"{'':{formatter.current_indent}}{line}\n")
+
+
+def _show_help(ctx: click.Context, _param: click.Parameter, is_given: bool) -> None:
+    if is_given and not ctx.resilient_parsing:
+        with ignoring_closed_stdout():
+            click.echo(ctx.get_help(), color=ctx.color)
+        ctx.exit()
 
 
 def _write_section(formatter: click.HelpFormatter, title: str, records: Sequence[tuple[str, str]]) -> None:
@@ -464,7 +481,8 @@ class Group(Command, click.Group):
         # Detect a missing subcommand in the same way as click.Group.invoke.
         subcommand = vars(ctx).get("_protected_args") or vars(ctx).get("protected_args")  # Renamed in 8.2.
         if not (subcommand or ctx.args or ctx.resilient_parsing):
-            click.echo(ctx.get_help(), err=ctx.parent is not None)
+            with ignoring_closed_stdout():
+                click.echo(ctx.get_help(), err=ctx.parent is not None)
             ctx.exit(2 if ctx.parent is not None else 0)
         return super().invoke(ctx)
 

@@ -128,16 +128,21 @@ def echo(text: str) -> None:
 
 def check_reader() -> None:
     """Raise BrokenPipeError if the reader of stdout has closed it, without writing anything."""
-    # Skip the check: Windows can poll only sockets. A closed stdout fails at the next write instead.
+    if is_reader_gone(sys.stdout):
+        raise BrokenPipeError
+
+
+def is_reader_gone(stream: TextIO) -> bool:
+    """Return whether the reader of an output stream is known to have closed it."""
+    # Windows can poll only sockets. A closed stream fails at the next write instead.
     if sys.platform == "win32":
-        return
+        return False
     poll = select.poll()
     try:
-        poll.register(sys.stdout, 0)
-    except OSError:  # Stdout has no file descriptor, as in CLI tests.
-        return
-    if any(state & (select.POLLERR | select.POLLHUP) for _, state in poll.poll(0)):
-        raise BrokenPipeError
+        poll.register(stream, 0)
+    except OSError:  # It has no file descriptor, as in CLI tests.
+        return False
+    return any(state & (select.POLLERR | select.POLLHUP) for _, state in poll.poll(0))
 
 
 def coloured(stream: TextIO) -> bool:

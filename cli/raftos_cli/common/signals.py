@@ -1,4 +1,4 @@
-"""Lets a command delete its partial files before SIGTERM or SIGHUP ends the process."""
+"""Lets a command clean up before SIGTERM, SIGHUP or SIGQUIT ends the process."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def unwind_on_termination() -> Iterator[None]:
             raise KeyboardInterrupt
 
     is_main = threading.current_thread() is threading.main_thread()
-    numbers = available_signals("SIGTERM", "SIGHUP") if is_main else ()
+    numbers = available_signals("SIGTERM", "SIGHUP", "SIGQUIT") if is_main else ()
     handled = [each for each in numbers if signal.getsignal(each) == signal.SIG_DFL]  # Respects `nohup`.
     for each in handled:
         signal.signal(each, interrupt)

@@ -9,10 +9,8 @@ is skipped; the command runs for the newer change, so the last run always sees t
 from __future__ import annotations
 
 import os
-import signal
 import sys
 import tempfile
-import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -27,6 +25,7 @@ from raftos_cli.common.follow import Revision, Time, keep_trying_option, read_si
 from raftos_cli.common.names import keys
 from raftos_cli.common.output import one_line
 from raftos_cli.common.passthrough import Wrapping, words_of
+from raftos_cli.common.signals import unwind_on_termination
 from raftos_cli.kv.values import preview, text_or_base64
 
 if TYPE_CHECKING:
@@ -88,6 +87,7 @@ def watch(
     if initial and since is not None:
         raise click.UsageError("Give either --initial or --since.")
     words = words_of(ctx)
+    run.is_only_printing = not words
     with run.client() as client, run.outlasting(has_begun=keep_trying):
         source = _Changes(run, client.kv, key or "", is_prefix=prefix or every)
         for change in source.from_current() if initial else source.since(since):
@@ -216,7 +216,7 @@ def _run(run: Invocation, words: Sequence[str], change: KeyChange, *, is_last: b
         "RAFTOS_LAST": "true" if is_last else "false",
     }
     try:
-        with _unwinding_on_sigterm(), _filled_stdin(change.value or b"") as stdin:
+        with unwind_on_termination(), _filled_stdin(change.value or b"") as stdin:
             done = run_command(words, stdin=stdin, env=os.environ | variables)
     except OSError as error:
         raise InvalidInput(f"{words[0]!r} cannot be run: {error.strerror or error}") from error
@@ -247,23 +247,3 @@ def _filled_stdin(value: bytes) -> Iterator[IO[bytes]]:
         file.write(value)
         file.seek(0)
         yield file
-
-
-@contextmanager
-def _unwinding_on_sigterm() -> Iterator[None]:
-    """Let the block clean up before SIGTERM ends this process."""
-    if (
-        threading.current_thread() is not threading.main_thread()
-        or signal.getsignal(signal.SIGTERM) != signal.SIG_DFL
-    ):
-        yield
-        return
-    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
-    try:
-        try:
-            yield
-        finally:
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    except SystemExit:
-        signal.raise_signal(signal.SIGTERM)
-        raise

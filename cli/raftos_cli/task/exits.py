@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import signal
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -23,8 +21,6 @@ if TYPE_CHECKING:
 
 REPEAT_S = 0.5
 """Signals within this time count as one."""
-BROKEN_PIPE = 141
-"""The exit code that a shell reports after SIGPIPE."""
 
 cancel_on_exit_option = click.option(
     "--cancel-on-exit",
@@ -98,9 +94,10 @@ class ExitGuard:
     def __exit__(self, _type: object, error: object, _traceback: object) -> None:
         try:
             if self._received and self._id:
-                self._leave(self._id)
-            elif isinstance(error, BrokenPipeError) and self._id and self._cancels:
-                self._leave_closed_pipe(self._id)
+                self._leave(self._id, self._notice)
+            elif isinstance(error, BrokenPipeError) and self._id:
+                show = f"raftos {self._kind} show {self._id}"
+                self._leave(self._id, f"stdout was closed; `{show}` shows what became of the work")
             elif self._received and isinstance(error, OutcomeUnknown):  # The signal would hide this error.
                 self._warn(
                     f"the work may have been submitted, and is not cancelled; see `raftos {self._kind} ls`"
@@ -111,35 +108,23 @@ class ExitGuard:
         if self._received:
             signal.raise_signal(self._received[0])
 
-    def _leave(self, id: str) -> None:
-        """Cancel the work, or say that it continues, as the command exits after a signal."""
+    def _leave(self, id: str, notice: str) -> None:
+        """Cancel the work, or else print the notice, as the command exits after a signal or a closed pipe."""
         if self._cancels:
             self._cancel(id)
         else:
-            self._warn(self._notice)
+            self._warn(notice)
 
-    def _leave_closed_pipe(self, id: str) -> None:
-        """Cancel the work after stdout was closed, and exit 141 unless it had succeeded."""
-        if self._cancel(id):
-            return
-        for stream in (sys.stdout, sys.stderr):
-            try:
-                stream.flush()
-            except BrokenPipeError:  # Another failure at exit would replace the exit code.
-                os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
-        raise click.exceptions.Exit(BROKEN_PIPE)
-
-    def _cancel(self, id: str) -> bool:
-        """Cancel the work and wait until it has stopped. Return whether it had succeeded by then."""
+    def _cancel(self, id: str) -> None:
+        """Cancel the work and wait until it has stopped."""
         work = self._client.flows if self._kind == "flow" else self._client.tasks
         try:
             with suppress(Conflict):  # It has ended.
                 work.cancel(id)
                 self._warn(f"cancelled {id}; waiting until it has stopped")
-            return work.wait(id).state == "succeeded"
+            work.wait(id)
         except RaftosError as error:
             self._warn(f"{id} may still run: {error.message}; `raftos {self._kind} cancel {id}` stops it")
-            return False
 
     def _warn(self, message: str) -> None:
         with suppress(OSError):  # The terminal is gone after HUP.

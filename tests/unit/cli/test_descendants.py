@@ -105,7 +105,7 @@ def test_command_reads_the_terminal_and_ctrl_c_stops_its_background_jobs():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT])
 def test_stopped_watch_stops_its_commands_children(start, number):
     with Client() as client:
         client.kv.put("a", "1")

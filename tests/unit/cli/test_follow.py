@@ -48,7 +48,7 @@ def test_timestamps_are_rfc_3339_in_utc_with_milliseconds() -> None:
     assert timestamp(0) == "1970-01-01T00:00:00.000Z"
 
 
-def test_closed_stdout_exits_0_silently() -> None:
+def test_new_command_exits_141_silently_after_stdout_is_closed() -> None:
     program = (
         "import click; from raftos_cli.main import root\n"
         "@root.command()\n"
@@ -64,7 +64,7 @@ def test_closed_stdout_exits_0_silently() -> None:
     talking.stdout.close()
     talking.stdout = None
     assert talking.communicate(timeout=20)[1] == ""
-    assert talking.returncode == 0
+    assert talking.returncode == 141
 
 
 @pytest.mark.slow
