@@ -26,6 +26,7 @@ RELEASED = (
     "dc556d9",
     "ca15d87",
     "dc82a79",
+    "235aa7d1",
 )
 """The other records are of earlier commits at the same levels."""
 PREVIOUS = RELEASED[-1]
