@@ -706,7 +706,8 @@ CREATE TABLE submissions (
     part_of TEXT,  -- level 13
     started_ms INTEGER,  -- level 13
     notice TEXT,  -- level 13
-    cancelled_by TEXT  -- level 13
+    cancelled_by TEXT,  -- level 13
+    is_partial INTEGER NOT NULL DEFAULT 0  -- level 14
 ) STRICT;
 CREATE INDEX submissions_archived ON submissions (ended_ms) WHERE archived;  -- level 9
 CREATE INDEX submissions_cancelled ON submissions (id) WHERE cancelled > 0;  -- level 5

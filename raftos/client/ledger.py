@@ -142,7 +142,8 @@ class AsyncLedger:
     ) -> HoldReceipt:
         """Reserve an amount until `settle`, `release` or the timeout.
 
-        Repeating a hold that has ended reserves nothing: check `ended`. Raises like `transfer`.
+        Repeating a settled hold returns its receipt with `ended`. Raises like `transfer`, and Conflict if the
+        hold with this id was released or has timed out.
         """
         timeout_ms = round(seconds("timeout_s", timeout_s) * 1000)
         transfer = await self._signed(Transfer(debit, credit, amount, id, memo), wallet, timeout_ms)

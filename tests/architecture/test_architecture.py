@@ -51,7 +51,7 @@ DOMAIN_FILES = (
     "chunk_sizes", "contents", "checksums", "history", "charges", "subfolders", "gaps", "moves",
     "move_queries", "retention", "empty_folders", "seals",
     "unreachable", "purge_queue", "purge", "metering", "admission", "occupants", "restore_queries",
-    "lifecycle", "defaults", "backups", "status", "locks", "naming", "owners", "groups", "losses",
+    "lifecycle", "repeats", "defaults", "backups", "status", "locks", "naming", "owners", "groups", "losses",
     "departed", "drains", "drivers", "parts", "notice_text", "notices",
     "replication", "runs", "outputs", "apply", "attributes", "steps", "contracts",
     "drop", "apply_multipart", "apply_restores", "retry", "preemption", "eviction", "expiry",

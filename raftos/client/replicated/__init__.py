@@ -27,6 +27,7 @@ from raftos.client.replicated.schema import schema_of
 from raftos.client.replicated.threads import in_thread
 from raftos.client.replicated.work_queue import ItemLease, QueueCounts, WorkQueue
 from raftos.client.replicated.work_queue_v2 import FailedItem, QueueCountsV2, WorkQueueV2
+from raftos.client.replicated.work_queue_v3 import WorkQueueV3
 from raftos.errors import UNDECODABLE, Conflict, Fault
 from raftos.state.domains import replicated
 from raftos.state.domains.replicated import (
@@ -45,6 +46,7 @@ __all__ = [
     "Replicated",
     "WorkQueue",
     "WorkQueueV2",
+    "WorkQueueV3",
     "command",
     "migration",
     "query",
@@ -124,7 +126,7 @@ class AsyncReplicated:
         backoff_s: Duration = 10,
         stop: StopEvent | None = None,
     ) -> None:
-        """Call `handler(lease)` for one item of a `WorkQueueV2` after another, until the event `stop` is set.
+        """Call `handler(lease)` for one item of a `WorkQueueV3` after another, until the event `stop` is set.
 
         The lease is renewed meanwhile. If the handler returns, the item is acknowledged. If it raises, the
         item is retried after `backoff_s`, which doubles with each attempt. The loop outlasts outages of the

@@ -84,7 +84,7 @@ class Consumer:
 
     def _check_arguments(self) -> None:
         if not issubclass(self._instance.schema.cls, WorkQueueV2):
-            raise WrongType(f"to consume {self._name!r}, open it with raftos.WorkQueueV2")
+            raise WrongType(f"to consume {self._name!r}, open it with raftos.WorkQueueV3")
         if not callable(self._handler):
             raise WrongType(f"`handler` must be a function, not {type(self._handler).__name__}")
         if not hasattr(self._stop, "is_set"):

@@ -107,9 +107,8 @@ def test_ended_holds_are_reported_and_open_ones_listed(single):
         assert "has ended" not in single.cli(*brief).output
         wait_until("it expires", lambda: client.ledger.balance("payer").held == 3)
     again = single.cli(*brief)
-    assert again.exit_code == 0
-    assert "already" in again.stdout
-    assert "has ended" in again.stderr
+    assert again.exit_code == 4
+    assert "another id" in again.stderr
     assert single.cli("ledger", "history", "payer", "--held", "-o", "name").stdout == "a\n"
 
 

@@ -7,8 +7,10 @@ import asyncio
 import pytest
 
 from raftos.client import AsyncClient
+from raftos.client.core import Core
 from raftos.errors import Conflict, InvalidInput, LimitReached
 from raftos.state.domains.tasks.spec import MAX_COUNT
+from raftos.state.domains.tasks.types import Extend
 from tests.waiting import until
 
 pytestmark = [pytest.mark.timeout(60), pytest.mark.usefixtures("cluster")]
@@ -47,6 +49,28 @@ async def test_partly_submitted_array_is_cancelled() -> None:
         [last] = [task async for task in client.tasks.list(limit=1)]
         shown = await client.tasks.show(last.id.partition(".")[0])
         assert shown.states == {"cancelled": MAX_COUNT, "pending": MAX_COUNT}  # The leader cancels the rest.
+
+
+@pytest.mark.parametrize("key", [None, "k"])
+async def test_array_that_is_closed_during_its_submission_raises(monkeypatch, key) -> None:
+    command = Core.command
+
+    async def cancel_first(core, request, *args, **options):
+        if isinstance(request, Extend):
+            await client.tasks.cancel(request.id)
+        return await command(core, request, *args, **options)
+
+    monkeypatch.setattr(Core, "command", cancel_first)
+    async with AsyncClient() as client:
+        with pytest.raises(Conflict, match="only 1,000 of 1,001 tasks"):
+            await client.tasks.submit(["true"], count=MAX_COUNT + 1, key=key)
+
+
+async def test_key_of_a_whole_array_with_more_tasks_is_a_conflict() -> None:
+    async with AsyncClient() as client:
+        await client.tasks.submit(["true"], count=MAX_COUNT, key="k")
+        with pytest.raises(Conflict, match="use another key"):
+            await client.tasks.submit(["true"], count=MAX_COUNT + 1, key="k")
 
 
 async def test_map_reserves_resources_and_yields_in_the_order_of_its_items() -> None:

@@ -353,7 +353,7 @@ async def test_upgrade_keeps_items_leases_and_failures(tmp_path):
             await new.put(item, max_attempts=1)
         await old.release((await old.take()).id)
         lease = await old.take()
-        with pytest.raises(InvalidInput, match="WorkQueueV2"):
+        with pytest.raises(InvalidInput, match="WorkQueueV3"):
             await one.consume(old, print)
         with pytest.raises(Conflict, match="upgrade"):
             await other.consume(new, print)

@@ -5,13 +5,13 @@ If one of these tests fails, add a version of the class. Never record a released
 
 import pytest
 
-from raftos import WorkQueue, WorkQueueV2
+from raftos import WorkQueue, WorkQueueV2, WorkQueueV3
 from raftos.client.replicated import work_queue, work_queue_v2
 from raftos.client.replicated.schema import schema_of
 from tests.unit.replicated.queue_log import apply, first_state, read_log
 
 
-@pytest.mark.parametrize("cls", [WorkQueue, WorkQueueV2])
+@pytest.mark.parametrize("cls", [WorkQueue, WorkQueueV2, WorkQueueV3])
 def test_recorded_log_gives_the_same_results_and_states(cls):
     schema = schema_of(cls)
     state = first_state(schema)

@@ -4,7 +4,7 @@ from unittest.mock import patch
 
 import pytest
 
-from raftos import WorkQueue, WorkQueueV2
+from raftos import WorkQueue, WorkQueueV2, WorkQueueV3
 from raftos.client.replicated.replicator import MIN_LOG_BYTES, Replicator
 from raftos.errors import Diverged
 from tests.unit.replicated.classes import two_processes
@@ -22,7 +22,7 @@ async def change_state_in_a_query(replicated, queue):
     await replicated.wait(queue, lambda state: state.ready.pop())
 
 
-@pytest.mark.parametrize("cls", [WorkQueue, WorkQueueV2])
+@pytest.mark.parametrize("cls", [WorkQueue, WorkQueueV2, WorkQueueV3])
 async def test_automatic_snapshot_loads_no_second_replica(tmp_path, cls):
     async with two_processes(tmp_path) as (_, one, other):
         queue = await one.open("q", cls)

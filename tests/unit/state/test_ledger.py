@@ -10,6 +10,7 @@ import pytest
 
 from raftos.errors import RaftosError
 from raftos.ledger.verify import verify_lines
+from raftos.levels import SAME_REQUEST_SINCE
 from raftos.state.command import Ok
 from raftos.state.domains import ledger, quota, tasks, usage
 from raftos.state.domains.access import Origin, PutUser, RemoveUser
@@ -60,6 +61,7 @@ def export(state):
 @pytest.mark.parametrize("seed", range(4))
 def test_random_groups_holds_and_retries_follow_the_model(state, seed):
     rng, balances, holds, done = random.Random(seed), dict.fromkeys(FLOORS, 0), {}, []
+    released = set()
 
     def covers(current, transfer):
         held = sum(each.amount for each in holds.values() if each.debit == transfer.debit)
@@ -72,7 +74,11 @@ def test_random_groups_holds_and_retries_follow_the_model(state, seed):
         ]
         after, fits, action = dict(balances), True, rng.choice(["group", "group", "hold", "end", "retry"])
         if action == "retry" and done:
-            assert state.ok(rng.choice(done))["repeated"]
+            repeat = rng.choice(done)
+            if isinstance(repeat, PlaceHold) and repeat.transfer.id in released:
+                assert rejection_code(state, repeat) == "conflict"
+            else:
+                assert state.ok(repeat)["repeated"]
             continue
         if action == "hold":
             command, fits = PlaceHold(group[0], origin=ADMIN), covers(after, group[0])
@@ -85,6 +91,8 @@ def test_random_groups_holds_and_retries_follow_the_model(state, seed):
                 if amount
                 else ReleaseHold(hold.debit, hold.id, ADMIN)
             )
+            if not amount:
+                released.add(hold.id)
             after[hold.debit] -= amount
             after[hold.credit] += amount
         else:
@@ -142,6 +150,23 @@ def test_hold_expires_also_in_a_full_ledger(state):
     assert rejection_code(state, SettleHold("b", "h", origin=ADMIN)) == "conflict"
     settle(state)
     assert state.ask(ledger.GetAccount("b")).available == 50
+
+
+def test_repeated_hold_is_a_conflict_from_its_timeout(state):
+    hold = PlaceHold(Transfer("b", "a", 50, "h"), 1000, ADMIN)
+    state.ok(hold)
+    state.now_ms += 1000
+    assert rejection_code(state, hold) == "conflict"
+    settle(state)
+    assert rejection_code(state, hold) == "conflict"
+
+
+def test_earlier_level_replays_the_repeat_of_a_released_hold(feeder):
+    enabled(feeder.machine, SAME_REQUEST_SINCE - 1)
+    hold = PlaceHold(Transfer("b", "a", 50, "h"), 1000, ADMIN)
+    feeder.do(OpenAccount("a", origin=ADMIN), OpenAccount("b", floor=-50, origin=ADMIN))
+    feeder.do(hold, ReleaseHold("b", "h", ADMIN))
+    assert feeder.ok(hold)["ended"]
 
 
 def test_export_is_valid_for_the_heads_up_to_its_own(state):

@@ -74,7 +74,7 @@ def test_result_of_another_attempt_or_node_is_not_accepted(cluster: Feeder, node
 
 def test_idempotency_key_returns_the_first_submission(cluster: Feeder) -> None:
     first = cluster.ok(Submit(TRUE, key="nightly"))
-    assert cluster.ok(Submit(Spec(("false",)), key="nightly")) == first
+    assert cluster.ok(Submit(TRUE, key="nightly", priority=1)) == first
     run(cluster, first["id"], exit_code=0)
     assert cluster.ok(Submit(TRUE, key="nightly")) == first
 

@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from raftos.errors import Conflict, Denied, LimitReached, NotFound
-from raftos.levels import ENDED_HOLDS_SINCE
+from raftos.levels import ENDED_HOLDS_SINCE, SAME_REQUEST_SINCE
 from raftos.state.command import Command, Ok
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin, OriginField, principals
@@ -173,6 +173,11 @@ def place_hold(db: sqlite3.Connection, command: PlaceHold, context: Context) -> 
     if (receipt := records.repeated(db, entry)) is not None:
         (expires_ms,) = db.execute(_EXPIRY, (entry.debit, entry.id)).fetchone() or (0,)
         if context.level >= ENDED_HOLDS_SINCE and expires_ms <= context.time_ms:
+            if context.level >= SAME_REQUEST_SINCE and not _is_settled(db, entry):
+                raise Conflict(
+                    f"the hold {shown(entry.id)} was released or timed out; nothing is reserved, "
+                    "so hold the amount with another id"
+                )
             return Ok(HoldReceipt(receipt.height, receipt.hash, repeated=True, ended=True))
         return Ok(receipt)
     reject_contract(block, entry.credit)
@@ -180,6 +185,10 @@ def place_hold(db: sqlite3.Connection, command: PlaceHold, context: Context) -> 
     row = (entry.debit, entry.id, entry.amount, context.time_ms + command.timeout_ms)
     db.execute("INSERT INTO ledger_holds (debit, id, amount, expires_ms) VALUES (?, ?, ?, ?)", row)
     return Ok(block.commit())
+
+
+def _is_settled(db: sqlite3.Connection, hold: LedgerEntry) -> bool:
+    return any(each.entry.kind == "settle" for each in records.entries_with_id(db, hold.debit, hold.id))
 
 
 def end_hold(db: sqlite3.Connection, command: SettleHold | ReleaseHold | ExpireHold, context: Context) -> Ok:

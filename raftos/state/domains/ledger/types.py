@@ -275,7 +275,7 @@ class Receipt(msgspec.Struct, frozen=True, gc=False):
 
 
 class HoldReceipt(Receipt, frozen=True, gc=False):
-    """A hold's receipt. `ended`: a repeated hold was settled, released or timed out, and reserves nothing."""
+    """A hold's receipt. `ended`: a repeated hold was settled, so it reserves nothing any more."""
 
     ended: bool = False
 

@@ -13,7 +13,14 @@ from collections.abc import Sequence
 
 import msgspec
 
-from raftos.levels import DRIVER_UID_SINCE, NAMES_SINCE, PAUSE_REASON_SINCE, TASK_OUTPUT_SINCE
+from raftos.levels import (
+    DRIVER_UID_SINCE,
+    NAMES_SINCE,
+    PAUSE_REASON_SINCE,
+    SAME_REQUEST_SINCE,
+    TASK_OUTPUT_SINCE,
+    WHOLE_ARRAYS_SINCE,
+)
 from raftos.state.command import Ok, Rejected, Result, encode_compact
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, deposed
@@ -42,6 +49,7 @@ from raftos.state.domains.tasks.metering import meter
 from raftos.state.domains.tasks.naming import identity_of, stored_key
 from raftos.state.domains.tasks.outputs import check_destination, store_outputs
 from raftos.state.domains.tasks.owners import LaunchCheck
+from raftos.state.domains.tasks.repeats import check_repeat
 from raftos.state.domains.tasks.spec import (
     ASSIGNED,
     MAX_ARRAY,
@@ -78,7 +86,7 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 # Commands that submit tasks, or add tasks to an existing task array
 
 _BY_KEY = "SELECT id, count FROM submissions WHERE key = ?"
-_ENDED = "SELECT open = 0 AND NOT growing AND failed + cancelled = 0 FROM submissions WHERE id = ?"
+_ENDED = "SELECT open = 0 AND NOT growing AND failed + cancelled = 0, ending FROM submissions WHERE id = ?"
 _INSERT = """
 INSERT INTO submissions (
     failed, cancelled, ending, id, count, open, growing, waits, retries, losses, created_ms, key, kept{}
@@ -112,10 +120,12 @@ def apply_submit(
     key = command.key and stored_key(db, command.key, origin)
     if key is not None and (known := db.execute(_BY_KEY, (key,)).fetchone()):
         known_id, known_count = known
+        if context.level >= SAME_REQUEST_SINCE and (rejected := check_repeat(db, known_id, command.spec)):
+            return rejected
         return Ok(Submitted(str(known_id), known_count))
     is_array = command.count is not None or bool(command.items)
     count = len(command.items) or command.count or 1
-    waits_for = _unfinished_dependencies(db, command.after)
+    waits_for = _unfinished_dependencies(db, command.after, context)
     if isinstance(waits_for, Rejected):
         return waits_for
     if rejected := _check_task_quota(count, context) or check_launch_allowed(db, origin, command.spec):
@@ -188,15 +198,18 @@ def _insert(
     context.counts[STATE_BYTES] += ROW_BYTES + len(blob)
 
 
-def _unfinished_dependencies(db: sqlite3.Connection, names: Sequence[str]) -> list[int] | Rejected:
-    """Return the named submissions that have not ended, each once. Rejects an unknown one."""
+def _unfinished_dependencies(
+    db: sqlite3.Connection, names: Sequence[str], context: Context
+) -> list[int] | Rejected:
+    """Return the named submissions that have not succeeded, each once. Rejects an unknown one."""
     unfinished = []
     for number in dict.fromkeys(map(int, names)):
         row = db.execute(_ENDED, (number,)).fetchone()
         if row is None:
             return missing(str(number))
-        (has_ended,) = row
-        if not has_ended:
+        all_succeeded, ending = row
+        # An array that was cancelled before its last part may have only successful tasks.
+        if not all_succeeded or (ending and context.level >= WHOLE_ARRAYS_SINCE):
             unfinished.append(number)
     return unfinished
 

@@ -29,7 +29,7 @@ from typing import Literal
 
 import msgspec
 
-from raftos.levels import ACTORS_SINCE, GROUPS_SINCE, SERVICES_SINCE, SESSIONS_SINCE
+from raftos.levels import ACTORS_SINCE, GROUPS_SINCE, SERVICES_SINCE, SESSIONS_SINCE, WHOLE_ARRAYS_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
@@ -445,6 +445,7 @@ _RELEASE = (
     "UPDATE submissions SET waits = waits - 1 + ifnull(noted(waits - 1), 0) WHERE id = ? AND ending = 0"
 )
 _DOOM = "UPDATE submissions SET ending = 2, growing = 0, explained = ? WHERE id = ? AND ending = 0"
+_MARK_PARTIAL = "UPDATE submissions SET is_partial = 1 WHERE id = ? AND growing"
 _SUBMISSION_CANCELLED_BY = "UPDATE submissions SET cancelled_by = ifnull(cancelled_by, ?) WHERE id = ?"
 _TASKS_CANCELLED_BY = f"UPDATE tasks SET cancelled_by = ? WHERE id BETWEEN ? AND ? AND state < {STOPPING}"
 _EXPLAINED = "SELECT explained FROM submissions WHERE id = ?"
@@ -513,6 +514,7 @@ def cancel_submission(
     for a later command.
     """
     first = submission << NUMBER_BITS
+    _mark_if_partial(db, submission, context)
     db.execute(_ENDING, (CANCELLING, context.time_ms, submission))
     if not open_tasks:
         context.emit(TasksEnded(str(submission), [], "cancelled", 0))
@@ -521,6 +523,12 @@ def cancel_submission(
     if not more:
         db.execute(_SETTLED, (context.time_ms, submission))
     return cancelled, stopping, more
+
+
+def _mark_if_partial(db: sqlite3.Connection, submission: int, context: Context) -> None:
+    """Before a submission is closed, record whether it still awaits tasks, which it can then never get."""
+    if context.level >= WHOLE_ARRAYS_SINCE:
+        db.execute(_MARK_PARTIAL, (submission,))
 
 
 def end_some(
@@ -570,6 +578,7 @@ def apply_settle(db: sqlite3.Connection, command: Settle, context: Context) -> R
         for (waiting,) in db.execute(_WAITING, (submission, RELEASED_PER_COMMAND)).fetchall():
             db.execute(_DROP_DEPENDENCY, (submission, waiting))
             if unsuccessful or ending:
+                _mark_if_partial(db, waiting, context)
                 db.execute(_DOOM, (failed_dependency(submission), waiting))
                 continue
             db.execute(_RELEASE, (waiting,))

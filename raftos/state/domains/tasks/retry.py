@@ -14,7 +14,7 @@ from typing import Any
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from raftos.levels import ACTORS_SINCE, ARCHIVE_SINCE, RETRY_NOW_SINCE, WHOLE_RETRY_SINCE
+from raftos.levels import ACTORS_SINCE, ARCHIVE_SINCE, RETRY_NOW_SINCE, WHOLE_ARRAYS_SINCE, WHOLE_RETRY_SINCE
 from raftos.state.command import Ok, Rejected, Result, encode_compact
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
@@ -42,11 +42,13 @@ from raftos.state.domains.tasks.spec import (
     SUCCEEDED,
     name_of,
     rank_of,
+    task_of,
 )
 from raftos.state.domains.tasks.types import Retried, Retry, TasksReturned
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 _SUBMISSION = "SELECT kept, ending, ended_ms FROM submissions WHERE id = ?"
+_PARTIAL = "SELECT 1 FROM submissions WHERE id = ? AND is_partial"
 _RETRYABLE = f"""
 SELECT id, state, attempt, node, exit_code, reason, usage, since_ms FROM tasks
 WHERE id BETWEEN ? AND ? AND state IN ({FAILED}, {CANCELLED}) LIMIT ?
@@ -86,8 +88,8 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
     ):
         return missing(command.id)
     blob, ending, ended_ms = row
-    if ending in {CANCELLING, DOOMED}:
-        return Rejected("conflict", f"{command.id} is still being cancelled; try again in a moment")
+    if rejected := _check_ending(db, command.id, ending, context):
+        return rejected
     stored = decode_kept(blob)
     kept = _with_changes(stored, command)
     if kept.service is not None:
@@ -127,6 +129,20 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
     for group in groups:
         restart(db, *group, context)
     return Ok(Retried(command.id, len(groups) * size, more or len(groups) < len(heads)))
+
+
+def _check_ending(db: sqlite3.Connection, name: str, ending: int, context: Context) -> Rejected | None:
+    """Return a conflict if the way in which a submission was ended rules out a retry, now or permanently."""
+    submission = task_of(name) >> NUMBER_BITS
+    if context.level >= WHOLE_ARRAYS_SINCE and db.execute(_PARTIAL, (submission,)).fetchone():
+        return Rejected(
+            "conflict",
+            f"the array {submission} ended before it got all its tasks, so a retry would leave some out; "
+            "submit it again with `raftos task submit` or `raftos run`",
+        )
+    if ending in {CANCELLING, DOOMED}:
+        return Rejected("conflict", f"{name} is still being cancelled; try again in a moment")
+    return None
 
 
 def _has_more(db: sqlite3.Connection, rows: list[Any], last: int, context: Context) -> bool:

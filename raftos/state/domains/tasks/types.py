@@ -88,8 +88,9 @@ def _check_bulk(command: Recall | Start | Finish | Lose | Explain) -> None:
 class Submit(Command, frozen=True, tag="tasks.submit"):
     """Submit a command as one task or an array.
 
-    If `key` is already used, the existing submission is returned. Rejected with `not_found` when it depends
-    on a submission that does not exist, and with `limit_reached` when too many tasks are kept.
+    If `key` is already used, the existing submission is returned; `conflict` if it has another command,
+    variables, directory, secrets or output folder. Rejected with `not_found` when it depends on a submission
+    that does not exist, and with `limit_reached` when too many tasks are kept.
     """
 
     since: ClassVar[int] = TASKS_SINCE
