@@ -93,6 +93,11 @@ class Request(msgspec.Struct):
         value = self.headers.get(name)
         return None if value is None else value.decode("latin-1")
 
+    @property
+    def declares_body(self) -> bool:
+        """Whether the headers frame a body, even an empty one. Otherwise HTTP reads none."""
+        return b"content-length" in self.headers or b"transfer-encoding" in self.headers
+
 
 class Shortcut(Protocol):
     """A fast path for requests whose headers have been seen before."""

@@ -142,6 +142,8 @@ class ContentRoutes:
         assert intake is not None
         path = path_in(request)
         request.who.grants.require("write", "files", path)
+        if not request.declares_body:
+            raise InvalidInput("the upload needs Content-Length; 0 stores an empty file")
         expected = await self._expected_version(request)
         files.check_path(path)
         upload = UploadRequest(

@@ -131,6 +131,12 @@ class Body:
         return checksums.as_headers(self._name, self._checksum.digest()) if self._checksum else {}
 
 
+def require_length(request: Request) -> None:
+    """Raise S3Error for an upload that declares no body, which would store an empty object or part."""
+    if not request.declares_body:
+        raise S3Error("MissingContentLength", "the upload needs Content-Length; 0 stores no bytes", 411)
+
+
 def check_digests(request: Request) -> None:
     """Raise S3Error if a buffered body does not match its `Content-MD5` or its checksum header."""
     headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in request.headers.items()}

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import time
 from collections.abc import Mapping
 
@@ -15,10 +16,9 @@ from raftos.api.http.responses import Response
 from raftos.errors import Conflict, NotFound
 from raftos.files.upload import Stored
 from raftos.gateways.s3 import checksums
-from raftos.gateways.s3.bodies import Body
+from raftos.gateways.s3.bodies import Body, require_length
 from raftos.gateways.s3.call import Call, document, header_lines
 from raftos.gateways.s3.errors import S3Error
-from raftos.gateways.s3.get import span
 from raftos.gateways.s3.listing import moment, number_in, owner
 from raftos.gateways.s3.preconditions import Preconditions
 from raftos.gateways.s3.stream_copy import copy_range
@@ -100,6 +100,7 @@ async def _commit_part(
 
 async def upload_part(call: Call) -> Response:
     """UploadPart."""
+    require_length(call.request)
     call.allow("files.part")
     _part_number(call)
     begun = await _find_upload(call)
@@ -116,6 +117,17 @@ async def upload_part(call: Call) -> Response:
     return Response(200, b"", headers=header_lines({"ETag": f'"{body.etag}"', **body.checksum}))
 
 
+def _copy_range(requested: str, size_bytes: int) -> tuple[int, int]:
+    """Return the start and the exclusive end of a copy's range. Unlike a download's, it names both ends."""
+    found = re.fullmatch(r"bytes=([0-9]{1,20})-([0-9]{1,20})", requested)
+    if found is None or int(found[1]) > int(found[2]):
+        raise S3Error("InvalidArgument", "x-amz-copy-source-range must have the form bytes=FIRST-LAST")
+    first, last = map(int, found.groups())
+    if last >= size_bytes:
+        raise S3Error("InvalidRange", f"the copy range is invalid: the object has {size_bytes} bytes")
+    return first, last + 1
+
+
 async def copy_part(call: Call) -> Response:
     """UploadPartCopy: read a range of an object through this member, and store it as a part."""
     call.allow("files.part")
@@ -125,13 +137,7 @@ async def copy_part(call: Call) -> Response:
     start = 0
     stop = source.size_bytes
     if (requested := call.header("x-amz-copy-source-range")) is not None:
-        found = span(requested, source.size_bytes)
-        last = requested.rpartition("-")[2]
-        if found is None or not last.isdecimal() or int(last) >= source.size_bytes:
-            raise S3Error(
-                "InvalidRange", f"the copy range is invalid: the object has {source.size_bytes} bytes"
-            )
-        start, stop = found
+        start, stop = _copy_range(requested, source.size_bytes)
     md5 = hashlib.md5(usedforsecurity=False)
     name = begun.headers.get(checksums.ALGORITHM, "").lower()
     digest = checksums.begin(name) if name else None

@@ -128,6 +128,17 @@ def test_background_tasks_survive_a_full_beacon_table(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
+def test_leases_are_listed_by_expiry(tmp_path: Path) -> None:
+    async def scenario(api: Api) -> None:
+        gateway = gateway_of(api)
+        for lease, ttl_s in ((1, 300), (2, 100), (3, 200)):
+            await call_ok(gateway, "/v3/lease/grant", {"ID": lease, "TTL": ttl_s})
+        listed = await call_ok(gateway, "/v3/lease/leases", {})
+        assert [each["ID"] for each in listed["leases"]] == ["2", "3", "1"]
+
+    run(tmp_path, scenario)
+
+
 def test_lease_ttl_decreases_without_writes(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:

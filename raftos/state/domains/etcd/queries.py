@@ -81,7 +81,9 @@ _NEXT_LEASED = f"""
     SELECT key FROM etcd_rows INDEXED BY etcd_bound WHERE lease = ?1 AND lease != 0 AND until = {NEWEST}
     AND key >= ?2 ORDER BY key LIMIT (SELECT count(*) FROM etcd_leases WHERE id = ?1 AND ttl_ms > 0)
 """  # noqa: S608
-_LEASES = f"WITH now AS ({_NOW}) SELECT now.revision, id FROM now LEFT JOIN etcd_leases ON 1 ORDER BY id"  # noqa: S608
+_LEASES = f"""
+WITH now AS ({_NOW}) SELECT now.revision, id FROM now LEFT JOIN etcd_leases ON 1 ORDER BY expires_ms, id
+"""  # noqa: S608 - constants only
 
 
 MAX_SCANNED = 5_000
