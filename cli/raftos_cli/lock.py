@@ -109,7 +109,8 @@ def acquire(
 
     With --once-per, every host can have the same crontab line: one runs CMD, and the others exit 0. The lock
     is not released afterwards, even if CMD fails. It expires after five sixths of the period, so the next run
-    can start slightly early. `raftos lock release NAME --force` allows an earlier run.
+    can start slightly early. `raftos lock release NAME --force` allows an earlier run. While the lock is held
+    without --once-per, the hosts wait for its release.
     """
     words = words_of(ctx)
     if period is not None:

@@ -31,13 +31,15 @@ import sys
 from asyncio.subprocess import Process
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 from typing import Self
 
+from raftos.client import Client
 from raftos.client.aio import AsyncClient
-from raftos.client.lock import AsyncLock
+from raftos.client.lock import AsyncLock, Holding
 from raftos.client.process_tree import ProcessTree, run_command
 from raftos.common.portable import IS_WINDOWS, available_signals
-from raftos.errors import Conflict, RaftosError
+from raftos.errors import Conflict, NotFound, RaftosError
 from raftos_cli.common.base import Invocation
 from raftos_cli.common.wait_notice import waiting
 from raftos_cli.lock_watcher import Watcher
@@ -109,7 +111,7 @@ def run_once(run: Invocation, words: Sequence[str], name: str, *, ttl_s: float, 
     """Run the command `words` unless another client did in the last `ttl_s`. Return the exit code."""
     try:
         with run.client() as client:
-            mark = client.lock.acquire(name, ttl_s=ttl_s, wait_s=0, owner=owner)
+            mark = _mark_period(run, client, name, ttl_s, owner)
     except Conflict as conflict:
         run.output.remark(f"Not run again: {conflict.message.partition(';')[0]}.")
         return 0
@@ -128,6 +130,19 @@ def run_once(run: Invocation, words: Sequence[str], name: str, *, ttl_s: float, 
             os.execvpe(words[0], list(words), environment)  # noqa: S606 - runs the command without a shell
     except OSError as error:
         return _not_run(run, words[0], error)
+
+
+def _mark_period(run: Invocation, client: Client, name: str, ttl_s: float, owner: str | None) -> Holding:
+    """Take the lock as a period's mark, after any plain holder. Raises Conflict if the period has a mark."""
+    acquire = partial(client.lock.acquire, name, ttl_s=ttl_s, owner=owner, marks_period=True)
+    with suppress(Conflict):
+        return acquire(wait_s=0)
+    run.is_served = True
+    with suppress(NotFound):
+        held = client.lock.show(name)
+        if not held.marks_period:
+            run.output.say(f"waiting: lock {name!r} is held by {held.owner!r} with token {held.token}")
+    return acquire()
 
 
 def _exit_code(code: int) -> int:

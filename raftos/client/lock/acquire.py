@@ -9,6 +9,7 @@ can win repeatedly.
 | acquired                     | the client counts the lease from when the attempt was *sent*          |
 | acquired, but confirmed late | renew it first; if it has expired, try again                          |
 | held by another client       | wait; after the timeout, raise Conflict, which names the holder       |
+| a period's mark meets a mark | raise Conflict without waiting: the period's work has begun           |
 | held by this claim           | an earlier unconfirmed attempt succeeded: renew the lease and use it  |
 | unknown outcome              | the claim is in doubt: read the lock and retry until the timeout      |
 | the cluster is unavailable   | retry until the timeout; the first attempt only with `keep_trying`    |
@@ -55,6 +56,14 @@ class Holder(msgspec.Struct, frozen=True, omit_defaults=True):
     host: str = ""
     pid: int | None = None
     claim: str = ""
+    marks_period: bool | None = None
+    """Set for a lock without automatic renewal: whether it only records that a period's work has begun."""
+
+    @property
+    def is_period_mark(self) -> bool:
+        if self.marks_period is None:  # A mark of 0.12.0 outlasts the upgrade, and has only this shape.
+            return bool(self.claim) and self.pid is None
+        return self.marks_period
 
 
 class Lease(msgspec.Struct, frozen=True):
@@ -181,7 +190,7 @@ class Claim:
             return None
         if self.in_doubt and self._is_ours(item):
             return await self._adopt(item.revision)
-        if self._is_past_deadline():
+        if self._is_past_deadline() or self._is_period_taken(item):
             owner = holder_of(item).owner
             raise Conflict(
                 f"lock {self._name!r} is held by {owner!r} with token {item.revision}; "
@@ -222,15 +231,18 @@ class Claim:
             async with self._leases.follow(self._name) as changes:
                 # Read the lock once, in case it changed before the watch began; the watch reports later
                 # changes.
-                if self._is_free_or_ours(await self._read_lock()):
+                if self._ends_wait(await self._read_lock()):
                     return True
                 async for change in changes:
                     if change.type == FREED or self.in_doubt:
                         return True
-        return self._is_free_or_ours(await self._read_lock())
+        return self._ends_wait(await self._read_lock())
 
-    def _is_free_or_ours(self, item: Item | None) -> bool:
-        return item is None or (self.in_doubt and self._is_ours(item))
+    def _ends_wait(self, item: Item | None) -> bool:
+        return item is None or (self.in_doubt and self._is_ours(item)) or self._is_period_taken(item)
+
+    def _is_period_taken(self, item: Item) -> bool:
+        return self._holder.is_period_mark and holder_of(item).is_period_mark
 
     async def _read_lock(self) -> Item | None:
         return await self._leases.find(self._name)
