@@ -361,6 +361,12 @@ CREATE TABLE file_versions (
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX file_versions_content ON file_versions (content);  -- level 6
 
+CREATE TABLE former_nodes (  -- level 14
+    name TEXT PRIMARY KEY,
+    removed_ms INTEGER NOT NULL
+) STRICT, WITHOUT ROWID;
+CREATE INDEX former_nodes_age ON former_nodes (removed_ms);  -- level 14
+
 CREATE TABLE former_token_names (  -- level 9
     name TEXT PRIMARY KEY,
     policies TEXT NOT NULL,

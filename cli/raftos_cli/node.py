@@ -169,7 +169,7 @@ def remove(run: Invocation, name: str, yes: bool, force: bool, cancel: bool) -> 
     """
     import msgspec
 
-    from raftos.client.removal import require_no_volumes
+    from raftos.state.domains.volumes.removal import require_no_volumes
 
     if cancel:
         if force:
@@ -210,7 +210,7 @@ def remove(run: Invocation, name: str, yes: bool, force: bool, cancel: bool) -> 
 
 def _volumes_on(run: Invocation, name: str) -> str:
     """Name the volumes on the node with this name or id; empty if they cannot be listed."""
-    from raftos.client.removal import volumes_on
+    from raftos.state.domains.volumes.removal import volumes_on
 
     with suppress(RaftosError), run.client() as client:
         name = next((each.name for each in client.members.list(stale=True) if each.id == name), name)

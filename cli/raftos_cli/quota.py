@@ -86,16 +86,17 @@ def amount_text(name: str, amount: int) -> str:
 )
 @click.argument("name", type=Text(), shell_complete=quotas)
 @click.argument("amount", metavar="AMOUNT")
+@click.option("--force", is_flag=True, help="Allow a quota below the current usage.")
 @pass_invocation
-def set_quota(run: Invocation, name: str, amount: str) -> None:
+def set_quota(run: Invocation, name: str, amount: str, *, force: bool = False) -> None:
     """Set the quota NAME to AMOUNT, a count or a size like 512MiB.
 
-    A quota below current usage deletes nothing; it only rejects writes that add more. Exits 3 if there is no
-    such quota.
+    A quota below the current usage exits 4, unless you give --force. It then deletes nothing, but rejects
+    writes that add more. Exits 3 if there is no such quota.
     """
     limit = amount_from(name, amount)
     with run.client() as client:
-        changed = client.quota.set(name, limit)
+        changed = client.quota.set(name, limit, force=force)
 
     def summary() -> str:
         allowed, now = (amount_text(name, number) for number in (changed.most, changed.value))

@@ -7,14 +7,15 @@ import secrets
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Mapping, Sequence
 
 import msgspec
+from msgspec import UNSET
 
 from raftos.client.arguments import Duration, normalized, seconds
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.options.directory import absolute_cwd
-from raftos.client.removal import require_no_volumes
 from raftos.client.unconfirmed import Unconfirmed, UnconfirmedKind, find
 from raftos.client.volumes import AsyncVolumes
+from raftos.levels import REFUSALS_SINCE
 from raftos.rpc.machines import (
     EXECUTE,
     MAX_WAIT_MS,
@@ -30,8 +31,10 @@ from raftos.rpc.machines import (
     Stop,
     Write,
 )
+from raftos.state.domains import cluster
 from raftos.state.domains.agents import Agent, AgentName, Agents, Drain, Forget, Get, Undrain, list_all
 from raftos.state.domains.volumes import Volume
+from raftos.state.domains.volumes.removal import require_no_volumes
 
 
 @normalized
@@ -69,7 +72,9 @@ class AsyncMachines:
 
         Raises NotFound, and Conflict while it is alive or has volumes.
         """
-        if not force:
+        if (await self._core.query(cluster.Show(), cluster.Level)).level >= REFUSALS_SINCE:
+            return await self._core.command(Forget(name, force or UNSET), AgentName)
+        if not force:  # During a rolling upgrade, the member does not check this.
             require_no_volumes(name, await AsyncVolumes(self._core).list())
         return await self._core.command(Forget(name), AgentName)
 

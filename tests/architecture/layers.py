@@ -184,6 +184,8 @@ ENGINE_PACKAGES = tuple(
 WIRING = {"raftos/state/domains/table.py", "raftos/member/policy/table.py", "raftos/scheduler/add_ons.py"}
 ADD_ON_EXCEPTIONS = {
     ("control/expiry.py", "etcd"): "a full round of expired leases is followed by the next immediately",
+    ("member/handlers/membership.py", "volumes"): "a member with volumes is removed only by force",
+    ("member/policy/agents.py", "volumes"): "an agent with volumes is removed only by force",
     ("member/auth/access.py", "secrets"): "a JWT names the secrets that its tasks may read",
     ("member/policy/files.py", "jobs"): "a job's token reads only the job's stored inputs",
     ("member/auth/credentials.py", "jobs"): "a job's token is limited to the job's directories",

@@ -43,16 +43,16 @@ LONGEST_FUNCTION_LINES = 70
 DOMAIN_FILES = (
     "blocks", "spec", "conditions", "waits", "causes", "instance", "settings",
     "list_types", "attribute_types", "bucket_types", "chunk_types",
-    "default_types", "event_types", "output_types", "restore_types",
+    "default_types", "event_types", "output_types", "reference_types", "restore_types",
     "bundle_types", "copy_types", "multipart_types", "grants", "limit_types", "policy_types", "purge_types",
     "types",
-    "user_types", "stages", "rows", "principals", "records", "tree", "names", "policies", "limits",
+    "removal", "user_types", "stages", "rows", "principals", "records", "tree", "names", "policies", "limits",
     "rotation_types", "creators", "activity", "rotation", "former_tokens", "users",
     "chunk_sizes", "contents", "checksums", "history", "charges", "subfolders", "gaps", "moves",
     "move_queries", "retention", "empty_folders", "seals",
     "unreachable", "purge_queue", "purge", "metering", "admission", "occupants", "restore_queries",
     "lifecycle", "repeats", "defaults", "backups", "status", "locks", "naming", "owners", "groups", "losses",
-    "departed", "drains", "drivers", "parts", "notice_text", "notices",
+    "former_names", "departed", "drains", "drivers", "parts", "notice_text", "notices", "references",
     "replication", "runs", "outputs", "apply", "attributes", "steps", "contracts",
     "drop", "apply_multipart", "apply_restores", "retry", "preemption", "eviction", "expiry",
     "batch_writer", "apply_bundles", "apply_copies", "apply_placement", "current",
@@ -342,6 +342,8 @@ def test_clients_load_only_type_definitions() -> None:
         "multipart_types",
         "output_types",
         "purge_types",
+        "reference_types",
+        "removal",
         "restore_types",
     }
     assert "sqlite3" not in loaded

@@ -56,7 +56,7 @@ with Client() as admin:
     admin.quota.set("counters.count", used("counters.count"))
     raises(LimitReached, admin.counters.add, "more")
     admin.kv.put("large", bytes(2**20))
-    admin.quota.set("state.bytes", 2**20)
+    admin.quota.set("state.bytes", 2**20, force=True)
     raises(NoSpace, admin.counters.add, "own/a")
     assert admin.counters.add("own/a", -2).amount == 0
 """

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 import click
 
-from raftos.common.textinput import MAX_SECRET_BYTES, read_text, warn
+from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.errors import InvalidInput
 
 ENV_FILE = click.Option(
@@ -33,8 +33,9 @@ def read_env_files(paths: Iterable[str]) -> dict[str, str]:
             if name is None or value is None or not re.fullmatch(r"[\w.:-]+", name):
                 raise InvalidInput(f"{path}, line {number}: expected NAME=VALUE, with any quotes closed")
             if "${" in value and not text.partition("=")[2].lstrip().startswith("'"):
-                warn(
-                    f"{path}, line {number}: ${{...}} is not expanded; if you intend that, use single quotes"
+                raise InvalidInput(
+                    f"{path}, line {number}: ${{...}} is not expanded; write out its value, or use single "
+                    "quotes for the literal text"
                 )
             variables[name] = value
     return variables

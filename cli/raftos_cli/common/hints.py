@@ -34,7 +34,11 @@ HINTS: dict[str, dict[str, str]] = {
         "raftos context": "`raftos context ls` lists the saved contexts",
     },
     "conflict": {
-        "raftos kv": "`raftos kv get KEY -o json` shows the current value and version",
+        "raftos kv": "`raftos kv get KEY -o json` shows the current value and revision",
+        **dict.fromkeys(
+            ("raftos kv put", "raftos kv del"),
+            "`raftos kv get KEY -o json` shows the value, and the revision for --expect-revision",
+        ),
         "raftos lock": "`raftos lock show` shows the holder",
         "raftos chat": "`raftos chat rooms` shows the rooms and whether they are archived",
         "raftos dev": "`raftos dev status` shows which members are running",

@@ -28,7 +28,7 @@ from raftos_cli.common.lists import Limited, batches, print_rows, print_values
 from raftos_cli.common.names import keys
 from raftos_cli.common.output import Column, echo
 from raftos_cli.common.words import FreeText
-from raftos_cli.kv.lock_keys import confirm_lock_deletion
+from raftos_cli.kv.lock_keys import confirm_lock_deletion, confirm_lock_overwrite
 from raftos_cli.kv.values import entry_value, preview
 
 kv = Group(
@@ -52,7 +52,7 @@ expect_version_option = click.option(
     "--expect-version",
     type=WholeNumber(0),
     metavar="N",
-    help="Only if the key is at this version; 0: only if it does not exist.",
+    help="0: only if the key does not exist. Other versions recur after a deletion; see --expect-revision.",
 )
 expect_revision_option = click.option(
     "--expect-revision",
@@ -68,6 +68,7 @@ expect_revision_option = click.option(
         raftos kv put greeting hello
         echo hello | raftos kv put greeting -
         raftos kv put photo --file photo.jpg
+        raftos kv put greeting hi --expect-revision 57
         raftos kv put session me --expect-version 0 --ttl 30s
     """,
 )
@@ -79,16 +80,30 @@ expect_revision_option = click.option(
 )
 @expect_version_option
 @expect_revision_option
+@yes_option
 @pass_invocation
 def put(
-    run: Invocation, /, key: str, value: str | None, file: Any, ttl: float | None, **expected: int | None
+    run: Invocation,
+    /,
+    key: str,
+    value: str | None,
+    file: Any,
+    ttl: float | None,
+    *,
+    yes: bool = False,
+    **expected: int | None,
 ) -> None:
     """Write VALUE under KEY; - reads it from stdin.
 
-    Exits 4 if the key is not at the expected version or revision.
+    Exits 4 if the key is not at the expected version or revision. Writing the key of a held lock asks first
+    on a terminal, and needs --yes in a script.
     """
     content = _content(value, file)
     with run.client() as client:
+        may_overwrite = expected["expect_version"] != 0
+        is_free_lock = may_overwrite and confirm_lock_overwrite(run, client, [key], yes=yes)
+        if is_free_lock and set(expected.values()) == {None}:
+            expected["expect_version"] = 0
         written = client.kv.put(key, content, ttl_s=ttl, **expected)
     run.output.data(written, lambda: f"{key}: version {written.version}, revision {written.revision}")
 
@@ -141,7 +156,7 @@ def get(run: Invocation, key: str, raw: bool, stale: bool) -> None:
     "del",
     examples="""
         raftos kv del greeting
-        raftos kv del greeting --expect-version 3
+        raftos kv del greeting --expect-revision 57
         raftos kv del --prefix config/
         raftos kv del --all
     """,

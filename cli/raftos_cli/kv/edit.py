@@ -16,7 +16,9 @@ import click
 from raftos.common.portable import IS_WINDOWS
 from raftos.errors import InvalidInput, NotFound, RaftosError
 from raftos_cli.common.base import Command, Invocation, Text, pass_invocation
+from raftos_cli.common.confirm import yes_option
 from raftos_cli.common.names import keys
+from raftos_cli.kv.lock_keys import confirm_lock_overwrite
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -32,8 +34,9 @@ if TYPE_CHECKING:
     """,
 )
 @click.argument("key", type=Text(), shell_complete=keys)
+@yes_option
 @pass_invocation
-def edit(run: Invocation, key: str) -> None:
+def edit(run: Invocation, key: str, *, yes: bool = False) -> None:
     """Edit the value of KEY in an editor.
 
     Uses VISUAL, EDITOR or vi, in that order. A changed value is written when the editor exits successfully.
@@ -42,6 +45,7 @@ def edit(run: Invocation, key: str) -> None:
     with run.client() as client:
         item = _read_current(client, key)
         run.is_served = True
+        confirm_lock_overwrite(run, client, [key], yes=yes)
         before = b"" if item is None else item.value
         file = _write_draft(key, before)
         after = _run_editor(file, before)

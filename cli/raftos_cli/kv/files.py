@@ -21,6 +21,7 @@ from raftos_cli.common.base import Command, Invocation, Text, pass_invocation
 from raftos_cli.common.confirm import confirm_unusual, yes_option
 from raftos_cli.common.names import keys
 from raftos_cli.kv import jsonl
+from raftos_cli.kv.lock_keys import confirm_lock_overwrite
 
 if TYPE_CHECKING:
     from raftos.client.kv import Item
@@ -104,8 +105,9 @@ def import_(
             elif put and ignore_existing:
                 del changed[item.key]
                 run.output.say(f"Kept the existing key {item.key!r}.")
+        new = set(changed if ignore_existing else confirm_lock_overwrite(run, client, changed, yes=yes))
         for step in _batches(changed.values()):
-            absent = [Compare(each.key, version=0) for each in step] if ignore_existing else []
+            absent = [Compare(each.key, version=0) for each in step if each.key in new]
             client.kv.txn(compare=absent, writes=step)
     unchanged = len(values) - len(changed)
     run.output.data(

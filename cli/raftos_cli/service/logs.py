@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from raftos.client import AsyncClient
-from raftos.errors import NotFound, RaftosError, Unavailable
+from raftos.errors import Denied, NotFound, RaftosError, Unavailable
 from raftos.rpc.machines import Piece
 from raftos.state.domains.services import ServiceDetail
 from raftos_cli.common.base import Invocation
@@ -44,20 +44,28 @@ def print_service(run: Invocation, printer: Printer, name: str, selection: Selec
 async def print_logs(client: AsyncClient, printer: Printer, name: str, selection: Selection) -> None:
     """Print the output of a service's instances.
 
-    With `follow`, also print new instances, until the service is removed.
+    With `follow`, also print new instances, until the service is removed. Raises Denied if the caller may
+    not see the instances, and NotFound if none of them has its output any more.
     """
     service = await client.services.show(name)
+    await _require_visible(client, service)
     current = _tasks_of(service)
     ended = [task for task in service.previous if selection.previous and task not in current]
-    for task in ended if selection.follow else ended + current:
+    found = [
         await _print(client, printer, task, selection._replace(follow=False))
+        for task in (ended if selection.follow else ended + current)
+    ]
     if not selection.follow:
+        if found and not any(found):
+            raise NotFound(f"no output of {name} was found; `raftos service show {name}` lists its instances")
         return
-    readers: dict[str, asyncio.Task[None]] = {}
+    readers: dict[str, asyncio.Task[bool]] = {}
     try:
         while True:
             for task in _tasks_of(service):
                 if task not in readers:
+                    with suppress(Unavailable):  # The reader reports that.
+                        await _require_visible(client, service)
                     readers[task] = asyncio.create_task(_print(client, printer, task, selection))
             await asyncio.sleep(POLL_S)
             for reader in filter(asyncio.Task.done, readers.values()):
@@ -74,8 +82,18 @@ async def print_logs(client: AsyncClient, printer: Printer, name: str, selection
             reader.cancel()
 
 
-async def _print(client: AsyncClient, printer: Printer, task: str, selection: Selection) -> None:
-    """Print one instance's output, each line prefixed with its task's id."""
+async def _require_visible(client: AsyncClient, service: ServiceDetail) -> None:
+    """Raise Denied if the tasks of a service's instances are not found: they exist, so they are hidden."""
+    tasks = [each.id for each in service.instances if each.version is not None]
+    if tasks and not await client.tasks.show_many(tasks):
+        raise Denied(
+            f"the output of {service.name} belongs to {service.owner!r}, and your policy shows only your own "
+            f"tasks; `raftos service show {service.name}` has its state"
+        )
+
+
+async def _print(client: AsyncClient, printer: Printer, task: str, selection: Selection) -> bool:
+    """Print one instance's output, each line prefixed with its task's id. Return whether it was found."""
     prefix = f"[{task}] ".encode()
     unfinished: dict[str, Piece] = {}
     try:
@@ -99,9 +117,11 @@ async def _print(client: AsyncClient, printer: Printer, task: str, selection: Se
             printer.write(
                 task, Piece(piece.time_ms, piece.stream, b"".join(prefix + line + b"\n" for line in lines))
             )
-    except NotFound:
-        printer.run.output.say(f"{task}: its output has expired.")
+    except NotFound as error:
+        printer.fail(f"the output of {task} is missing: {error.message}")
+        return False
     except RaftosError as error:
         printer.fail(f"the output of {task} is incomplete: {error.message}")
     for piece in unfinished.values():
         printer.write(task, Piece(piece.time_ms, piece.stream, prefix + piece.data + b"\n"))
+    return True

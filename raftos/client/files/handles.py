@@ -158,8 +158,11 @@ class AsyncWriting:
     async def _load(self) -> None:
         """Start with the current contents, and make the commit conditional on their version."""
         reading = AsyncReading(self._core, self._path)
-        with suppress(NotFound):
+        try:
             self._base = await reading.opened()
+        except NotFound:
+            if "r" in self._mode:
+                raise
         version = self._base.version if self._base else 0
         if version and "x" in self._mode:
             raise FileExists(f"{self._path} already exists")
@@ -168,8 +171,6 @@ class AsyncWriting:
             raise Conflict(f"{self._path} is at version {condition}, not {self._expect_version}")
         self._expect_version = condition
         if self._base is None:
-            if "r" in self._mode:  # Released programs may rely on this.
-                _log.warning("%r does not exist, so mode %r creates it", self._path, self._mode)
             return
         headers = without_sync_metadata(self._base.headers)
         inherited = Inherited(Attributes.from_headers(headers).mode, metadata=metadata_of(headers))

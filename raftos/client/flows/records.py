@@ -173,13 +173,14 @@ class FlowStep(msgspec.Struct, frozen=True):
 class FlowSummary(msgspec.Struct, frozen=True):
     """A run as it is listed. It is `incomplete` if some steps were never submitted.
 
+    It is `cancelled` if a step was cancelled and none has failed.
     Only a list has the state `expired`: the outcome is no longer known.
     """
 
     id: str
     name: str
     created_ms: int
-    state: Literal["running", "succeeded", "failed", "incomplete", "expired"]
+    state: Literal["running", "succeeded", "failed", "cancelled", "incomplete", "expired"]
 
 
 class FlowRun(FlowSummary, frozen=True):

@@ -44,6 +44,8 @@ class StatusReader:
         run = (record.id, record.name, record.created_ms)
         if states & ACTIVE:
             return FlowRun(*run, "running", steps)
+        if "cancelled" in states and "failed" not in states:
+            return FlowRun(*run, "cancelled", steps)
         if states & UNSUCCESSFUL:
             return FlowRun(*run, "failed", steps)
         return FlowRun(*run, "incomplete" if "unsubmitted" in states else "succeeded", steps)

@@ -317,7 +317,7 @@ def _has_settled(service: ServiceDetail, version: int) -> bool:
     """Whether the service has settled at `version`. Raises RaftosError if it cannot without intervention."""
     rollout = service.rollout
     subject = f"version {version} of {service.name}"
-    if service.state in {"stopped", "removing"}:
+    if service.state in {"stopping", "stopped", "removing"}:
         return service.state == "stopped" and not service.total
     if rollout.version == version and rollout.reason:
         outcome = f"was rolled back to version {service.version}" if service.version != version else "failed"

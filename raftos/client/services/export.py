@@ -37,7 +37,7 @@ def to_toml(service: ServiceDetail) -> str:
     text = tomli_w.dumps({"service": {service.name: table}})
     if JobCommand.parse(version.spec.argv):
         text = f"# The command refers to files that were uploaded to this cluster.\n{text}"
-    if service.state == "stopped" and service.settings.replicas:
+    if service.state in {"stopping", "stopped"} and service.settings.replicas:
         text = f"# The service is stopped, and applying this starts it.\n{text}"
     return "".join(each if each.isprintable() or each == "\n" else f"\\U{ord(each):08x}" for each in text)
 

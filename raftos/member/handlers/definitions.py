@@ -19,9 +19,11 @@ from raftos.state.domains.services import PutService, Rollout, ServiceDetail, Se
 from raftos.state.domains.services import apply as services
 from raftos.state.domains.services import records as service_records
 from raftos.state.domains.tasks import Spec
+from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.triggers import PutTrigger, TriggerSource
 from raftos.state.domains.triggers import apply as triggers
 from raftos.state.domains.triggers import records as trigger_records
+from raftos.state.tally import enabled_level
 
 Value = TypeVar("Value")
 HIDDEN = "(hidden)"
@@ -88,14 +90,21 @@ def _compare_service(command: PutService, who: Identity, db: sqlite3.Connection)
         services.refuse_mode(record, command.settings)
         or services.refuse_routes(db, record, command.settings.routes)
         or services.refuse_omissions(record, command, current)
-        or services.refuse_volumes(db, record, command)
+        or services.refuse_volumes(db, record, command, enabled_level(db))
     )
     old = (current.definition, record.settings) if current else (_BLANK, ServiceSettings())
-    changes = _changes(old, services.resolve(command, record, current), is_new=current is None)
+    template, settings = services.resolve(command, record, current)
+    changes = _changes(old, (template, settings), is_new=current is None)
     if command.spec.access and changes == [rpc.FieldChange("launcher_token", old=True, new=False)]:
         changes = []  # An update from `--access none` leaves this flag, which no option can express.
     if services.needs_restart(record):
         changes.append(rpc.FieldChange("state", "stopped" if record.stopped else "failed", "running"))
+    if changes:  # Otherwise nothing will be written.
+        admission = Admission(db, record.origin, enabled_level(db))
+        _accepted(
+            services.refuse_image(db, record, command)
+            or admission.check_work(template.spec, together=settings.replicas)
+        )
     return rpc.Difference(name, record.revision, changes, record.version)
 
 
@@ -103,11 +112,17 @@ def _compare_trigger(command: PutTrigger, who: Identity, db: sqlite3.Connection)
     name = command.name
     new = (command.spec, triggers.settings_of(command))
     if trigger_records.load(db, name) is None:
+        owner = origin_of(who)
         defaults = (Spec(()), TriggerSource())
-        return rpc.Difference(name, 0, _changes(defaults, new, is_new=True))
-    record = _accepted(triggers.editable(db, name, origin_of(who)))
-    old = (trigger_records.spec_of(db, name), record.settings)
-    return rpc.Difference(name, record.revision, _changes(old, new, is_new=False))
+        difference = rpc.Difference(name, 0, _changes(defaults, new, is_new=True))
+    else:
+        record = _accepted(triggers.editable(db, name, origin_of(who)))
+        owner = record.origin
+        old = (trigger_records.spec_of(db, name), record.settings)
+        difference = rpc.Difference(name, record.revision, _changes(old, new, is_new=False))
+    if difference.changes:  # Otherwise nothing will be written.
+        _accepted(triggers.refuse_work(db, owner, command, enabled_level(db)))
+    return difference
 
 
 def _fields(value: Any, path: str = "") -> dict[str, Any]:

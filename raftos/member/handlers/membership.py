@@ -63,6 +63,8 @@ from raftos.rpc.cluster import (
 )
 from raftos.state.domains import members
 from raftos.state.domains.access import Use
+from raftos.state.domains.volumes import ListVolumes, Volumes
+from raftos.state.domains.volumes.removal import require_no_volumes
 
 RETRY_S = 0.05
 """Delay before retrying a membership change that is blocked by another one."""
@@ -134,8 +136,10 @@ class MembershipService:
         found = await self._find(request.target, deadline)
         if found.role != "none":
             if not request.force:
+                await self._require_no_volumes(found, deadline)
                 await self._check_fault_tolerance(found, deadline)
                 await drain_store(self._member, found.id, found.name, deadline, resume=request.resume is True)
+                await self._require_no_volumes(found, deadline)  # One may have been placed meanwhile.
             await self._transfer_leadership(found, deadline)
             status = self._member.consensus.status()
             if found.role == "voter" and found.id not in {status.member_id, *status.connected}:
@@ -229,6 +233,10 @@ class MembershipService:
         except Unavailable:
             # The member is already out of the Raft configuration; the leader will delete its record later.
             return
+
+    async def _require_no_volumes(self, found: Known, deadline: float) -> None:
+        volumes: Volumes = await self._member.query_one(MEMBER, ListVolumes(), deadline)
+        require_no_volumes(found.name, volumes.items)
 
     async def _check_fault_tolerance(self, found: Known, deadline: float) -> None:
         """Raise Conflict if a removal would lose the quorum, or leave no fault tolerance.

@@ -126,7 +126,7 @@ def test_run_without_a_driver_says_how_to_continue_and_can_be_cancelled(team, an
         assert run.state == "incomplete"
         assert f"flow resume {run.id}" in run.steps[1].reason
         assert client.flows.cancel(run.id).steps[1].state == "cancelled"
-        assert client.flows.wait(run.id).state == client.flows.list()[0].state == "failed"
+        assert client.flows.wait(run.id).state == client.flows.list()[0].state == "cancelled"
         assert "flow waiting" not in findings(team)
         assert client.flows.wait(getattr(client.flows, action)(run.id).id).state == "succeeded"
 

@@ -48,7 +48,7 @@ def test_id_is_accepted_after_a_full_stop_and_applied_once(tmp_path, outage_s):
         assert "Raftos-Time" in rejected.json["error"]["message"]
         with cluster.client() as client:
             assert client.kv.get("visits").value == b"1"
-            client.quota.set("requests.spent", 0)
+            client.quota.set("requests.spent", 0, force=True)
 
         stop_all(cluster, 0, 0, 0)
         assert (

@@ -68,7 +68,7 @@ def test_invalid_quotas_are_rejected_and_zero_is_enforced(cluster: Cluster) -> N
     assert unknown.exit_code == 3
     assert "kv.keys" in unknown.stderr
     assert cluster.cli("quota", "set", "state.bytes", "1KiB").exit_code == 2
-    assert cluster.cli("quota", "set", "kv.keys", "0").exit_code == 0
+    assert cluster.cli("quota", "set", "kv.keys", "0", "--force").exit_code == 0
     rejected = put(cluster, "a")
     assert rejected.exit_code == 1
     assert json.loads(rejected.stderr)["error"]["code"] == "limit_reached"

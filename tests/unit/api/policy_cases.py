@@ -275,6 +275,7 @@ CASES = [
     *map(filtered, ["tasks.list", "tasks.submissions", "tasks.summary"]),
     filtered("tasks.list", id=TASK),
     filtered("tasks.defaults"),
+    denied("tasks.check_references", notify=ROOM),
     filtered("cluster.backup"),
     filtered("tasks.reservations", node="worker"),
 ]

@@ -94,7 +94,7 @@ def test_upload_that_a_shutdown_interrupts_is_retryable(tmp_path):
 def test_upload_into_a_full_state_stores_nothing(tmp_path):
     async def scenario(api, admin):
         await admin.kv.put("k", bytes(1 << 20))
-        await admin.quota.set("state.bytes", 1 << 20)
+        await admin.quota.set("state.bytes", 1 << 20, force=True)
         assert (await api.request("PUT", URL, b"new")).status == 507
         assert not await api.files.store.on_disk([name_of(b"new")])
 

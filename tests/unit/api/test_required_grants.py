@@ -252,6 +252,10 @@ def test_requests_that_no_grant_allows(db):
     assert passes(send, db, who, files.Abandon(UNKNOWN))
 
 
+def test_check_of_references_needs_the_grants_of_a_submission(db):
+    assert_needs(db, tasks.CheckReferences("a"), "", "tasks chat:a")
+
+
 def test_tasks_sessions_and_volumes_need_their_owner(db):
     reads = "tasks.show tasks.definition tasks.logs tasks.cancel sessions.show sessions.read"
     writes = "tasks.extend tasks.retry sessions.extend sessions.connect sessions.write"
@@ -327,6 +331,7 @@ def test_every_request_with_a_rule_has_a_case(db, monkeypatch):
     for case in REQUESTS:
         test_request_needs_each_grant(db, case)
     test_lease_without_keys_needs_any_etcd_write_grant(db)
+    test_check_of_references_needs_the_grants_of_a_submission(db)
     test_tasks_sessions_and_volumes_need_their_owner(db)
     test_lists_show_only_readable_or_own_items(db)
     test_lost_instances_are_those_of_readable_services(db, monkeypatch)

@@ -34,11 +34,13 @@ def test_bad_line_is_named_but_not_quoted(tmp_path, line):
     assert "hunter2" not in raised.value.message.partition("line 3")[2]
 
 
-def test_unexpanded_reference_draws_a_warning(raftos, tmp_path):
-    (tmp_path / "env").write_text("A='${HOME}'\nB=${HOME}/b\n")
-    printed = raftos("task", "submit", "--env-file", str(tmp_path / "env"), "--", "true").stderr
-    assert "line 1" not in printed
-    assert "line 2" in printed
+@pytest.mark.parametrize("value", ["${HOME}/b", '"${HOME}/b"'])
+def test_unexpanded_reference_is_bad_input(raftos, cluster, tmp_path, value):
+    (tmp_path / "env").write_text(f"A='${{HOME}}'\nB={value}\n")
+    done = raftos("task", "submit", "--env-file", str(tmp_path / "env"), "--", "true")
+    assert done.exit_code == 2
+    assert "line 2" in done.stderr
+    assert "single quotes" in done.stderr
 
 
 def test_missing_file_is_bad_input(raftos, tmp_path):

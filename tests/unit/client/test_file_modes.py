@@ -48,8 +48,8 @@ def test_unknown_modes_and_options_change_nothing(files):
     assert files.version("/a") == 1
 
 
-def test_every_writing_mode_creates_a_file(files):
-    for mode in (*WRITING, "xb", "x", "x+b"):
+def test_every_writing_mode_but_r_creates_a_file(files):
+    for mode in (*(each for each in WRITING if "r" not in each), "xb", "x", "x+b"):
         with files.open(f"/new/{mode}", mode) as file:
             file.write(b"new")
         assert files.cat(f"/new/{mode}") == b"new"

@@ -8,7 +8,7 @@ from raftos.levels import MIN_LEVEL
 from raftos.state.domains import agents, services, tasks
 from raftos.state.domains.access import Origin, PutUser
 from raftos.state.domains.services import Autoscale
-from raftos.state.domains.volumes import ForgetVolume, ListVolumes, RemoveVolume
+from raftos.state.domains.volumes import ChownVolume, ForgetVolume, ListVolumes, RemoveVolume
 from tests.unit.state.task_steps import rejection_code
 
 DATA = {"volumes": {"data": ""}}
@@ -177,3 +177,28 @@ def test_instance_restarts_on_a_drained_node_until_that_shuts_down(database, kee
     assert database.run(8)[-1].instances == [new]
     database.register(old.node, shutting_down="yes")
     assert database.run(8)[-1].instances == []
+
+
+def test_new_login_with_the_owners_name_gets_no_empty_volume(world):
+    state = world.state
+    ann = {**DATA, "owner": "ann", "origin": Origin("user:ann")}
+    state.ok(PutUser("ann", "user"))
+    world.put("x", extra={**DATA, "owner": "ann"})
+    state.ok(services.RemoveService("web"))
+    before = volume(world)
+    [rejected] = state.do(world.command("x", extra=ann))
+    assert rejected.code == "conflict"
+    assert "raftos volume chown data.0 user:ann" in rejected.message
+    assert volume(world) == before
+    assert state.ask(services.ListServices()).items == []
+    state.ok(ChownVolume("data.0", "ann"))
+    world.put("x", extra=ann)
+    assert volume(world).directory == before.directory
+
+
+def test_service_is_stopping_until_its_instance_has_ended(database):
+    database.stop_s = 5
+    database.state.ok(services.StopService("web"))
+    history = database.run(20)
+    assert {each.state for each in history if each.total} == {"stopping"}
+    assert history[-1].state == "stopped"

@@ -144,7 +144,7 @@ def test_refusals_write_nothing(state):
 
 
 def test_hold_expires_also_in_a_full_ledger(state):
-    state.do(PlaceHold(Transfer("b", "a", 50, "h"), 1000, ADMIN), quota.Set(ledger.ENTRIES, 1))
+    state.do(PlaceHold(Transfer("b", "a", 50, "h"), 1000, ADMIN), quota.Set(ledger.ENTRIES, 1, force=True))
     assert rejection_code(state, move("mint", "a", 1)) == "limit_reached"
     state.now_ms += 1000
     assert rejection_code(state, SettleHold("b", "h", origin=ADMIN)) == "conflict"

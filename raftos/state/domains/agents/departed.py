@@ -21,6 +21,7 @@ from raftos.state.command import Command, Ok, Result
 from raftos.state.domain import Context
 from raftos.state.domains.access import CHANGES, Expired, RevokeAgent
 from raftos.state.domains.access.domain import AGENT_CREDENTIAL, apply_revoke_agent
+from raftos.state.domains.agents import former_names
 from raftos.state.domains.agents.types import AGENTS, SHUTTING_DOWN, AgentForgotten, Expire, Lead
 from raftos.state.tally import enabled_level
 
@@ -93,6 +94,7 @@ def apply_expire(db: sqlite3.Connection, _command: Expire, context: Context) -> 
 def delete(db: sqlite3.Connection, name: str, context: Context) -> None:
     """Delete an agent's record, and emit the event."""
     db.execute("DELETE FROM agents WHERE name = ?", (name,))
+    former_names.add(db, name, context)
     context.counts[AGENTS] -= 1
     context.emit(AgentForgotten(name))
 

@@ -86,7 +86,6 @@ VALUES (?1, ?2, ?3, ?4, 'alive', ?5,
 _ALIVE = "SELECT name FROM agents WHERE id = ? AND state = 'alive'"
 _MARK = "UPDATE agents SET state = ?, since_ms = ? WHERE name = ?"
 _DRAIN = "UPDATE agents SET draining = ? WHERE name = ?"
-_DELETE = "DELETE FROM agents WHERE name = ?"
 
 
 def find_agent(db: sqlite3.Connection, name: str) -> Agent | None:
@@ -256,9 +255,7 @@ def apply_forget(db: sqlite3.Connection, command: Forget, context: Context) -> R
         )
     if agent.draining:
         drains.keep_after_removal(db, command.name, context)
-    db.execute(_DELETE, (command.name,))
-    context.counts[AGENTS] -= 1
-    context.emit(AgentForgotten(command.name))
+    departed.delete(db, command.name, context)
     return Ok(AgentName(command.name))
 
 

@@ -32,8 +32,10 @@ from raftos.levels import (
     AGENT_LEVELS_SINCE,
     DRAINS_SINCE,
     GROUPS_SINCE,
+    REFUSALS_SINCE,
     TASKS_SINCE,
 )
+from raftos.state import features
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
 from raftos.state.domains.access.types import Expired
@@ -225,11 +227,14 @@ class Undrain(Command, frozen=True, tag="agents.undrain"):
 
 
 class Forget(Command, frozen=True, tag="agents.forget"):
-    """Remove a node and its token permanently. Rejected with `conflict` while it is alive."""
+    """Remove a node and its token permanently. Rejected with `conflict` while it is alive or has volumes."""
 
     since: ClassVar[int] = TASKS_SINCE
 
     name: Name
+    force: Annotated[
+        bool | msgspec.UnsetType, described("Abandon its volumes."), features.since(REFUSALS_SINCE)
+    ] = msgspec.UNSET
 
     validate = _check_name
 

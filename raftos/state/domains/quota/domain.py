@@ -6,7 +6,7 @@ import sqlite3
 from collections.abc import Iterator
 
 from raftos.errors import InvalidInput
-from raftos.levels import FIRST_LEVEL, LEVEL
+from raftos.levels import FIRST_LEVEL, LEVEL, REFUSALS_SINCE
 from raftos.state.command import MAX_ROWS, Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.quota.types import ANSWERS, List, Quota, QuotaChanged, Quotas, Set
@@ -34,9 +34,16 @@ def apply_set(db: sqlite3.Connection, command: Set, context: Context) -> Result:
     known = [name for name, *_ in _all(db, context.counts[CLUSTER_LEVEL])]
     if command.name not in known:
         return Rejected("not_found", f"there is no quota {shown(command.name)}; there are {', '.join(known)}")
+    used = context.counts[command.name]
+    if command.most < used and not command.force and context.level >= REFUSALS_SINCE:
+        return Rejected(
+            "conflict",
+            f"the usage of {command.name} is {used}, so a quota of {command.most} would reject every write "
+            "that adds to it; delete data first, or add --force",
+        )
     context.most[command.name] = command.most
     context.emit(QuotaChanged(command.name, command.most))
-    return Ok(Quota(command.name, context.counts[command.name], command.most))
+    return Ok(Quota(command.name, used, command.most))
 
 
 # The query that lists quotas and their usage

@@ -9,7 +9,7 @@ bookkeeping tallies and those of a feature level that is not enabled.
 | `state.bytes` | commands that store data are rejected as `no_space`; the status shows alarm NOSPACE |
 | any other     | commands that would exceed it are rejected as `limit_reached`                      |
 
-A quota may be set below current usage. Nothing is deleted then: reads, deletes and quota changes continue,
+A quota below current usage needs `force`. Nothing is deleted then: reads, deletes and quota changes continue,
 and writes that add usage are rejected until enough is deleted or the quota is raised. `state.bytes` is at
 least 1 MiB, so that a value of the maximum size always fits.
 """
@@ -20,7 +20,9 @@ from typing import Annotated
 
 import msgspec
 
+from raftos.levels import REFUSALS_SINCE
 from raftos.state.command import Answers, Command, Event, Query, described
+from raftos.state.features import since
 from raftos.state.limits import MAX_INTEGER, check_name, check_number
 from raftos.state.tally import STATE_BYTES
 
@@ -47,11 +49,14 @@ Most = Annotated[
 class Set(Command, frozen=True, tag="quota.set"):
     """Set a quota. While usage exceeds it, writes that increase usage are rejected.
 
-    Rejected with `not_found` for an unknown quota.
+    Rejected with `not_found` for an unknown quota, and with `conflict` below its usage.
     """
 
     name: Name
     most: Most
+    force: Annotated[
+        bool | msgspec.UnsetType, described("Allow a limit below the usage."), since(REFUSALS_SINCE)
+    ] = msgspec.UNSET
 
     def validate(self) -> None:
         check_name("name", self.name, MAX_NAME_BYTES)

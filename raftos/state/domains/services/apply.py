@@ -9,7 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from raftos.errors import InvalidInput
-from raftos.levels import VOLUMES_SINCE
+from raftos.levels import REFUSALS_SINCE, VOLUMES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
 from raftos.state.domains.access import OriginField, principals
@@ -145,10 +145,23 @@ def refuse_omissions(record: ServiceRecord, command: PutService, current: Templa
     return None
 
 
-def refuse_volumes(db: sqlite3.Connection, record: ServiceRecord, command: PutService) -> Rejected | None:
-    """Reject an update that names a volume which the service cannot use."""
+def refuse_image(db: sqlite3.Connection, record: ServiceRecord, command: PutService) -> Rejected | None:
+    """Reject a container image that the service's owner may not run."""
+    if reason := principals.image_rejection(db, record.origin, command.spec.image):
+        return Rejected("denied", f"the service cannot run: {reason}")
+    return None
+
+
+def refuse_volumes(
+    db: sqlite3.Connection, record: ServiceRecord, command: PutService, level: int
+) -> Rejected | None:
+    """Reject an update that names a volume which the service cannot use, or would wrongly create."""
+    names = command.volumes or ()
     node = command.spec.where.get("node")
-    return volumes.refuse_use(db, command.volumes or (), record.name, record.origin, node)
+    rejected = volumes.refuse_use(db, names, record.name, record.origin, node)
+    if rejected is None and level >= REFUSALS_SINCE:
+        return volumes.refuse_namesakes(db, names, record.name, record.owner, record.origin)
+    return rejected
 
 
 def _commit(
@@ -217,8 +230,8 @@ def apply_put(db: sqlite3.Connection, command: PutService, context: Context) -> 
     record = _editable_or_new(db, command, command.settings, context)
     if isinstance(record, Rejected):
         return record
-    if reason := principals.image_rejection(db, record.origin, command.spec.image):
-        return Rejected("denied", f"the service cannot run: {reason}")
+    if rejected := refuse_image(db, record, command):
+        return rejected
     if command.if_revision not in {None, record.revision}:
         why = "was changed meanwhile; retry" if command.if_revision else "exists; use `raftos service update`"
         return Rejected("conflict", f"the service {command.name} {why}")
@@ -231,7 +244,7 @@ def apply_put(db: sqlite3.Connection, command: PutService, context: Context) -> 
     if refusal := (
         refuse_routes(db, record, settings.routes)
         or refuse_omissions(record, command, current)
-        or refuse_volumes(db, record, command)
+        or refuse_volumes(db, record, command, context.level)
         or volumes.refuse_new(db, template.volumes, record.origin, context)
         or Admission(db, record.origin, context.level).check_work(template.spec, together=settings.replicas)
     ):

@@ -211,7 +211,7 @@ def _summary(db: sqlite3.Connection, record: ServiceRecord, instances: list[Serv
     current = records.template_of(db, record.name, record.version)
     secret_names = current.spec.secret_names if current else []
     if record.stopped or (record.settings.mode == "replicas" and not desired):
-        state = "removing" if record.removing else "stopped"
+        state = "removing" if record.removing else "stopping" if instances else "stopped"
     elif current and records.suspension(db, record, current.spec):
         state = "suspended"
     elif record.rollout.state == "running" or updated < len(healthy):

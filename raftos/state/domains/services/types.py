@@ -375,7 +375,7 @@ class Service(msgspec.Struct, frozen=True, kw_only=True):
     """The status of a service."""
 
     name: str
-    state: Annotated[str, described("healthy, updating, degraded, suspended, stopped or removing.")]
+    state: Annotated[str, described("healthy, updating, degraded, suspended, stopping, stopped or removing.")]
     owner: str
     principal: str
     revision: Annotated[int, described("The revision of the last change to its definition.")]

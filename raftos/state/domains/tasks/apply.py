@@ -26,6 +26,7 @@ from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, deposed
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.agents import ISOLATED
+from raftos.state.domains.agents.former_names import exclusion_rejection
 from raftos.state.domains.tasks import notices
 from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.tasks.causes import UNREACHABLE
@@ -114,6 +115,7 @@ def apply_submit(
     *,
     service: InstanceOptions | None = None,
     session: SessionOptions | None = None,
+    is_triggered: bool = False,
 ) -> Result:
     """Store a submission and its pending tasks, or return the one that has its idempotency key."""
     origin = None if command.origin is msgspec.UNSET else command.origin
@@ -133,6 +135,10 @@ def apply_submit(
     if rejected := check_destination(db, origin, command.spec):
         return rejected
     if rejected := notices.room_rejection(db, origin, command.spec.notify):
+        return rejected
+    # A stored definition keeps running, even if the node that it excludes is no longer known.
+    excluded = () if is_triggered or service else command.spec.exclude_nodes
+    if rejected := exclusion_rejection(db, excluded, context.level):
         return rejected
     admission = Admission(db, origin, context.level)
     # The planner decides how many instances a service has. Those over a limit stay pending, and say why.

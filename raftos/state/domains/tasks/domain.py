@@ -40,6 +40,7 @@ from raftos.state.domains.tasks.notices import Notify, apply_notify
 from raftos.state.domains.tasks.owners import CancelRevoked, apply_cancel_revoked
 from raftos.state.domains.tasks.preemption import Preempt, apply_preempt
 from raftos.state.domains.tasks.queries import due, list_tasks, show
+from raftos.state.domains.tasks.references import check_references
 from raftos.state.domains.tasks.retry import apply_retry
 from raftos.state.domains.tasks.spec import FAILED, MAX_KEPT, NUMBER_BITS, NUMBER_MASK, RUNNING, SUCCEEDED
 from raftos.state.domains.tasks.summaries import (
@@ -57,6 +58,7 @@ from raftos.state.domains.tasks.types import (
     ANSWERS,
     Assign,
     Cancel,
+    CheckReferences,
     Done,
     Explain,
     Extend,
@@ -241,6 +243,7 @@ DOMAIN = Domain(
         GetReservations: get_reservations,
         GetDefinition: get_definition,
         GetDefaults: get_defaults,
+        CheckReferences: check_references,
     },
     answers={
         **ANSWERS,

@@ -51,6 +51,8 @@ from raftos.state.domains.tasks.list_types import SubmissionPage as SubmissionPa
 from raftos.state.domains.tasks.list_types import SubmissionRow as SubmissionRow
 from raftos.state.domains.tasks.list_types import Task as Task
 from raftos.state.domains.tasks.list_types import Usage as Usage
+from raftos.state.domains.tasks.reference_types import CheckReferences as CheckReferences
+from raftos.state.domains.tasks.reference_types import ReferencesChecked as ReferencesChecked
 from raftos.state.domains.tasks.spec import (
     MAX_AFTER,
     MAX_BULK,
@@ -527,6 +529,7 @@ ANSWERS: Answers = {
     Retry: Retried,
     SetDefaults: TaskDefaults,
     GetDefaults: TaskDefaults,
+    CheckReferences: ReferencesChecked,
     Assign: Done,
     Recall: Done,
     Start: Done,

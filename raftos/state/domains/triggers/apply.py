@@ -10,13 +10,13 @@ from raftos.common.cron import time_text
 from raftos.levels import OUTCOMES_SINCE, REQUEUED_SCHEDULE_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
-from raftos.state.domains.access import OriginField, principals
+from raftos.state.domains.access import Origin, OriginField, principals
 from raftos.state.domains.tasks import MAX_BULK, Submit
 from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.tasks.apply import apply_submit
 from raftos.state.domains.tasks.lifecycle import cancel_submission, decode_kept
-from raftos.state.domains.tasks.notices import room_rejection
 from raftos.state.domains.tasks.outputs import check_destination
+from raftos.state.domains.tasks.references import reference_rejection
 from raftos.state.domains.triggers import records, runs
 from raftos.state.domains.triggers.records import Occurrence, Settings, TriggerRecord
 from raftos.state.domains.triggers.types import (
@@ -117,22 +117,26 @@ def _cancel_unstarted(
             record.queued += 1
 
 
+def refuse_work(db: sqlite3.Connection, owner: Origin, command: PutTrigger, level: int) -> Rejected | None:
+    """Reject a definition whose runs the trigger's owner could not submit."""
+    if reason := principals.image_rejection(db, owner, command.spec.image):
+        return Rejected("denied", f"the trigger cannot run: {reason}")
+    admission = Admission(db, owner, level)
+    return (
+        check_destination(db, owner, command.spec)
+        or reference_rejection(db, owner, command.spec, level)
+        or admission.check_work(command.spec, command.priority)
+        or admission.check_queue(command.count or 1, is_later=True)
+    )
+
+
 def apply_put(db: sqlite3.Connection, command: PutTrigger, context: Context) -> Result:
     """Create a trigger, or replace its definition."""
     is_new = records.load(db, command.name) is None
     record = _new(db, command, context) if is_new else editable(db, command.name, command.origin)
     if isinstance(record, Rejected):
         return record
-    if reason := principals.image_rejection(db, record.origin, command.spec.image):
-        return Rejected("denied", f"the trigger cannot run: {reason}")
-    if rejected := check_destination(db, record.origin, command.spec):
-        return rejected
-    if rejected := room_rejection(db, record.origin, command.spec.notify):
-        return rejected
-    admission = Admission(db, record.origin, context.level)
-    if rejected := admission.check_work(command.spec, command.priority) or admission.check_queue(
-        command.count or 1, is_later=True
-    ):
+    if rejected := refuse_work(db, record.origin, command, context.level):
         return rejected
     if command.if_revision not in {None, record.revision}:
         why = "was changed meanwhile; retry" if command.if_revision else "exists; use `trigger add --replace`"
@@ -219,7 +223,7 @@ def submit_run(db: sqlite3.Connection, record: TriggerRecord, due: Occurrence, c
     submit = Submit(
         spec, settings.count, priority=settings.priority, owner=record.owner, origin=record.origin
     )
-    result = apply_submit(db, submit, context)
+    result = apply_submit(db, submit, context, is_triggered=True)
     if isinstance(result, Ok):
         record.runs = ((context.revision, due.time_ms, due.cause), *record.runs)
         if context.level >= OUTCOMES_SINCE:

@@ -120,6 +120,28 @@ def refuse_use(
     return None
 
 
+def refuse_namesakes(
+    db: sqlite3.Connection, names: Collection[str], service: str, owner: str, origin: Origin
+) -> Rejected | None:
+    """Reject a new volume if another login with the owner's name has a volume of that name.
+
+    That login is probably the same person's previous token, and the service needs its data.
+    """
+    for name in sorted(names):
+        if resolve(db, name, origin, service) is not None:
+            continue
+        for other in _namesakes(db, name):
+            if owner and other.owner == owner and other.state != "removing":
+                exact_name = f"{name}.0" if other.name == name else other.name
+                return Rejected(
+                    "conflict",
+                    f"{service} would start on an empty volume, because {name} belongs to another login "
+                    f"named {shown(owner)}; have an admin run `raftos volume chown {exact_name} "
+                    f"{origin.principal}`, or choose another name for the volume",
+                )
+    return None
+
+
 def refuse_new(
     db: sqlite3.Connection, names: Collection[str], origin: Origin, context: Context
 ) -> Rejected | None:

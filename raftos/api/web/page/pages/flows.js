@@ -24,7 +24,8 @@ export const runsOf = (items) => items.map(recordOf).filter(Boolean).sort((a, b)
 export function stateOf(run, states) {
   const own = layOut(run.steps, states).map((step) => step.state), has = (...wanted) => own.some((state) => wanted.includes(state));
   if (has("pending", "assigned", "running")) return "running";
-  if (has("failed", "cancelled")) return "failed";
+  if (has("failed")) return "failed";
+  if (has("cancelled")) return "cancelled";
   if (has("expired")) return run.succeeded ? "succeeded" : "";
   return has("unsubmitted") ? "incomplete" : "succeeded";
 }

@@ -7,7 +7,7 @@ import { Table } from "../table.js";
 import { Unconfirmed, useLostInstances } from "./unconfirmed.js";
 
 const MARKS = {
-  healthy: "succeeded", updating: "running", starting: "running", stopped: "cancelled",
+  healthy: "succeeded", updating: "running", starting: "running", stopping: "running", stopped: "cancelled",
   degraded: "failed", suspended: "failed", unhealthy: "failed", unreachable: "failed",
 };
 const Mark = ({ state }) => html`<i class=${`state ${MARKS[state] ?? ""}`}></i>`;
@@ -70,7 +70,7 @@ function Service({ name, lost }) {
         </form>`}
       ${mayChange && service.versions.length > 1 && html`<button class="quiet" onClick=${rollBack}>Roll back</button>`}
       ${mayChange && service.versions.length > 0 && html`<button class="quiet" onClick=${restart}>Restart</button>`}
-      ${mayChange && service.versions.length > 0 && service.state !== "stopped" && html`<button class="quiet" onClick=${stop}>Stop</button>`}
+      ${mayChange && service.versions.length > 0 && !["stopping", "stopped"].includes(service.state) && html`<button class="quiet" onClick=${stop}>Stop</button>`}
       <span class="grow"></span><${Command}>${shell(`raftos service ${showsDefinition ? "export" : "show"}`, name)}<//>
     </footer>`;
 }

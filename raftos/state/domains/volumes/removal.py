@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from raftos.errors import Conflict
-from raftos.state.domains.volumes import Volume
+from raftos.state.domains.volumes.types import Volume
 
 
 def volumes_on(node: str, volumes: Iterable[Volume]) -> str:

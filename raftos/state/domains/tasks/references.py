@@ -1,0 +1,28 @@
+"""Checks the rooms and nodes that work names."""
+
+from __future__ import annotations
+
+import sqlite3
+
+from raftos.errors import BY_CODE
+from raftos.state.command import Rejected
+from raftos.state.domains.access import Origin
+from raftos.state.domains.agents.former_names import exclusion_rejection
+from raftos.state.domains.tasks.notices import room_rejection
+from raftos.state.domains.tasks.spec import Spec
+from raftos.state.domains.tasks.types import CheckReferences, ReferencesChecked
+from raftos.state.tally import enabled_level
+
+
+def reference_rejection(
+    db: sqlite3.Connection, origin: Origin | None, work: Spec | CheckReferences, level: int
+) -> Rejected | None:
+    """Reject a room that the principal cannot notify, and an excluded node that is unknown."""
+    return room_rejection(db, origin, work.notify) or exclusion_rejection(db, work.exclude_nodes, level)
+
+
+def check_references(db: sqlite3.Connection, query: CheckReferences) -> ReferencesChecked:
+    """Raise a submission's rejection. The member has checked the caller's grant for the room."""
+    if rejected := reference_rejection(db, None, query, enabled_level(db)):
+        raise BY_CODE[rejected.code](rejected.message)
+    return ReferencesChecked()
