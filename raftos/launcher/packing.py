@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Container
 from pathlib import Path
 
 from raftos.launcher.index import Entry, Index, Pack, digest_of
-from raftos.launcher.snapshot import BusyError, Snapshot, data_ranges
+from raftos.launcher.rereading import Witnesses, has_changed, read_blocks
+from raftos.launcher.snapshot import BusyError, Snapshot
 
 BLOCK_BYTES = 1 << 20
 """What one changed byte costs. With smaller blocks, the index would cost more."""
@@ -23,7 +24,8 @@ MAX_SMALL_PACKS = 16
 class Packer:
     """Fills `index`, and writes the new packs into `directory`. Its methods raise BusyError, OSError."""
 
-    def __init__(self, index: Index, previous: Index, directory: Path) -> None:
+    def __init__(self, index: Index, previous: Index, directory: Path, witnesses: Witnesses) -> None:
+        self._witnesses = witnesses
         self._index = index
         self._previous = previous
         self._directory = directory
@@ -31,7 +33,8 @@ class Packer:
         self._number = max(map(int, previous["packs"]), default=0) + 1
         self.new_packs: dict[str, Path] = {}
 
-    def pack(self, snapshot: Snapshot) -> None:
+    def pack(self, snapshot: Snapshot, stamped: Container[str]) -> None:
+        """`stamped` has the files whose every write changes their times. The others are read twice."""
         entries = self._index["entries"]
         # Small files go first, before a background process can overwrite them.
         for name, status in sorted(snapshot.stats.items(), key=lambda each: each[1].st_size):
@@ -42,7 +45,7 @@ class Packer:
                 entries[name] = self._previous["entries"][name].copy()
             elif name in snapshot.contents:
                 entry["size_bytes"] = status.st_size
-                entry["blocks"] = self._add_file(name, snapshot)
+                entry["blocks"] = self._add_file(name, snapshot, is_stamped=name in stamped)
         self._note_hard_links(snapshot)
         self._number += 1  # The blocks that have lasted get packs of their own, which will last too.
         self._carry_over({**snapshot.unchanged, **snapshot.contents})
@@ -58,22 +61,34 @@ class Packer:
             if first_name != name and status.st_nlink > 1:
                 entry["same_file_as"] = first_name
 
-    def _add_file(self, name: str, snapshot: Snapshot) -> dict[str, str]:
+    def _add_file(self, name: str, snapshot: Snapshot, *, is_stamped: bool) -> dict[str, str]:
         """Add a file up to its listed size, and return its blocks. It may grow meanwhile, as a log does."""
         listed = snapshot.stats[name]
         blocks = {}
         with snapshot.contents[name].open("rb", buffering=0) as file:
-            for offset, block in _blocks(file.fileno(), listed.st_size):
+            for offset, block in read_blocks(file.fileno(), listed.st_size, BLOCK_BYTES):
                 digest = blocks[str(offset)] = digest_of(block)
                 if digest not in self._known:
                     self._known.add(digest)
                     self._append(digest, block)
-            now = os.fstat(file.fileno())
-        is_same = (now.st_size, now.st_mtime_ns) == (listed.st_size, listed.st_mtime_ns)
-        is_intact = os.path.samestat(now, listed) and (is_same or now.st_size > listed.st_size)
-        if not (is_intact or snapshot.is_copy):
-            raise BusyError(name)
+            if not snapshot.is_copy:
+                self._require_listed_bytes(name, file.fileno(), blocks, snapshot, is_stamped=is_stamped)
         return blocks
+
+    def _require_listed_bytes(
+        self, name: str, descriptor: int, blocks: dict[str, str], snapshot: Snapshot, *, is_stamped: bool
+    ) -> None:
+        """Raise BusyError unless `blocks` is what the file had when it was listed."""
+        listed = snapshot.stats[name]
+        now = os.fstat(descriptor)
+        if not os.path.samestat(now, listed) or now.st_size < listed.st_size:
+            raise BusyError(name)
+        if has_changed(listed, now) or not is_stamped:
+            again = read_blocks(descriptor, listed.st_size, BLOCK_BYTES)
+            if blocks != {str(offset): digest_of(block) for offset, block in again}:
+                raise BusyError(name)
+        if has_changed(listed, now):
+            self._witnesses.require_appended(name, descriptor, snapshot)
 
     def _carry_over(self, files: dict[str, Path]) -> None:
         """Keep the previous packs that are worth it, and pack what is in use of the others again."""
@@ -109,14 +124,3 @@ class Packer:
         pack["size_bytes"] += len(block)
         if pack["size_bytes"] >= PACK_BYTES:
             self._number += 1
-
-
-def _blocks(descriptor: int, size_bytes: int) -> Iterator[tuple[int, bytes]]:
-    """Yield the offset and bytes of a file's blocks, without the zeros at either end of each."""
-    end = 0
-    for start, range_end in data_ranges(descriptor, 0, size_bytes):
-        for offset in range(max(end, start - start % BLOCK_BYTES), range_end, BLOCK_BYTES):
-            end = min(offset + BLOCK_BYTES, size_bytes)
-            leading = os.pread(descriptor, end - offset, offset).rstrip(b"\0")
-            if block := leading.lstrip(b"\0"):
-                yield offset + len(leading) - len(block), block

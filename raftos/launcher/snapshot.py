@@ -26,7 +26,7 @@ ROOTS = (CHECKPOINT_FOLDER, OUTPUT_FOLDER)
 RESERVED_DESCRIPTORS = 64
 """For the launcher's pipes, connections and packs."""
 LISTING_TRIES = 50
-"""Enough for each of a job's parallel workers to reach its own call, in which it waits."""
+"""Enough to outlast a burst of new or renamed files."""
 EXACT_TRIES = 3
 """After these, files may grow while they are listed, because a log may never rest."""
 

@@ -7,6 +7,7 @@ import pytest
 
 from raftos.agent.supervisor import containment
 from raftos.errors import InvalidInput
+from tests.docs.test_docs import DOCS, blocks
 from tests.trees import read, write
 from tests.waiting import wait_until
 
@@ -33,6 +34,18 @@ def test_checkpoint_is_that_of_the_last_call(node, access):
     with node.client() as client:
         folder = f"{client.jobs.folder(done['id'])}/{done['id']}/1/checkpoint"
         assert client.files.status(folder).keep_ms == 0
+
+
+def test_workers_of_the_barrier_recipe_resume_together(node):
+    [recipe] = blocks(DOCS / "reference/checkpoints.md", "python")
+    save = "        progress.write_text("
+    crash = "        if (os.environ['RAFTOS_TASK_ATTEMPT'], worker, step) == ('1', 1, 3): os.killpg(0, 9)\n"
+    assert save in recipe.text
+    write({"job.py": recipe.text.replace(save, crash + save)})
+    ran = node.cli("run", "job.py", "--retries", "1", "--output-dir", "out", "-o", "json")
+    assert ran.exit_code == 0, ran.stderr
+    assert json.loads(ran.stdout)["attempt"] == 2
+    assert read("out") == dict.fromkeys(["rows-0", "rows-1"], "0\n1\n2\n3\n4\n")
 
 
 def test_checkpoint_that_is_saved_on_the_stop_signal_is_stored(node):

@@ -8,6 +8,7 @@ import os
 import random
 import shutil
 import signal
+import sqlite3
 import stat
 import subprocess
 import tarfile
@@ -280,7 +281,60 @@ def test_file_may_grow_during_a_call_but_not_be_overwritten(store, first, monkey
     monkeypatch.setattr(os, "pread", write_then_read)
     with contextlib.nullcontext() if is_stored else pytest.raises(JobError, match=STATE):
         save(first, "old")
-    assert stored(store, 1) == ({STATE: "old"} if is_stored else None)
+    if is_stored:
+        assert stored(store, 1)[STATE].rstrip("n") == "old"
+    else:
+        assert stored(store, 1) is None
+
+
+def before_reads(monkeypatch, write_more):
+    """Let another process of the job write before each block is read."""
+    pread = os.pread
+
+    def write_then_read(*arguments):
+        write_more()
+        return pread(*arguments)
+
+    monkeypatch.setattr(os, "pread", write_then_read)
+
+
+@pytest.mark.parametrize("commits", [[0], [1], [2], range(1000)], ids=str)
+def test_database_that_grows_during_a_call_is_stored_whole_or_not_at_all(store, first, monkeypatch, commits):
+    def commit():
+        if next(reads) in commits:
+            database.executescript("UPDATE t SET n = n + 1; INSERT INTO t SELECT n, data FROM t LIMIT 9")
+
+    reads = itertools.count()
+    monkeypatch.setattr(packing, "BLOCK_BYTES", 16_384)
+    with contextlib.closing(sqlite3.connect(f"1/{STATE}", isolation_level=None)) as database:
+        database.execute("CREATE TABLE t (n, data)")
+        database.executemany("INSERT INTO t VALUES (0, ?)", [["x" * 3000]] * 12)
+        declare(first)
+        database.execute("UPDATE t SET n = 1")
+        before_reads(monkeypatch, commit)
+        with contextlib.suppress(JobError):
+            declare(first)
+    start_attempt(store, 2).stop()
+    with contextlib.closing(sqlite3.connect(f"2/{STATE}")) as database:
+        assert database.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+        assert database.execute("SELECT count(DISTINCT n) FROM t").fetchall() == [(1,)]
+
+
+def test_write_through_a_mapping_during_a_call_fails_it(store, first, monkeypatch):
+    write({f"1/{STATE}": "0" * mmap.PAGESIZE})
+    digits = itertools.cycle("123456789")
+    words = ["python3", "-Sc", MAPPER, f"1/{STATE}"]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as mapper:
+
+        def write_digit():
+            print(next(digits), file=mapper.stdin, flush=True)
+            mapper.stdout.readline()
+
+        write_digit()
+        before_reads(monkeypatch, write_digit)
+        with pytest.raises(JobError, match=STATE):
+            declare(first)
+    assert stored(store, 1) is None
 
 
 def after_each_listing(monkeypatch, directory, write_more):
