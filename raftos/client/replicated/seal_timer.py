@@ -1,4 +1,7 @@
-"""Decides when a writer seals: after a pause, and before its client closes. Calls do not wait for it."""
+"""Decides when a writer seals: after a pause, and before its client closes.
+
+Calls do not wait for it, except in a process that will be killed.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
+from raftos.client import child_exit
 from raftos.client.replicated.replicator import Replicator
 from raftos.errors import Diverged, RaftosError
 
@@ -35,6 +39,7 @@ class SealTimer:
         self._is_unsealed = False
         """Whether this process has appended a record since it last began to seal."""
         self._is_closed = False
+        self._seals_at_exit = False
         self._timer: asyncio.TimerHandle | None = None
         self._work: asyncio.Task[None] | None = None
         self._failure: Diverged | None = None
@@ -55,6 +60,9 @@ class SealTimer:
         self._is_unsealed |= has_appended and self._replicator.seals
         if self._is_closed or not self._is_unsealed:
             return
+        if not self._seals_at_exit:
+            self._seals_at_exit = True
+            child_exit.run_at_exit(self, self._seal_now)
         if not self._is_working() and self._replicator.must_verify_mark():
             self._work = self._spawn(self._run(self._replicator.verify_mark))
         self._wait()
@@ -92,9 +100,17 @@ class SealTimer:
         except RaftosError as error:  # The next command, or the close, tries again.
             _log.debug("the instance %r got no seal: %s", self._name, error.message)
 
+    async def seal_before_return(self) -> None:
+        """Seal a command before its caller continues, if the process may be killed next and that is cheap."""
+        if child_exit.is_killed_at_exit() and self._replicator.seal_rest_s() <= PAUSE_S:
+            await self._seal_now()
+
     async def flush(self) -> None:
         """Seal this process's last command now. The client calls this before it closes."""
         self._is_closed = True
+        await self._seal_now()
+
+    async def _seal_now(self) -> None:
         self.stop()
         if not self._is_unsealed and not self._is_working():
             return
@@ -107,7 +123,8 @@ class SealTimer:
                 _log.warning("the last calls of %r may have no seal until its next command", self._name)
 
     async def _finish(self) -> None:
-        if self._work is not None and not self._work.done():
+        while self._work is not None and not self._work.done():
             await self._work
         if self._is_unsealed:
-            await self._run(self._seal)
+            self._work = self._spawn(self._run(self._seal))  # Concurrent callers share it.
+            await self._work

@@ -103,6 +103,40 @@ thread.start()
 has_begun.wait()
 """
 
+CHILDREN = """
+import multiprocessing
+import raftos
+from raftos.client.replicated import seal_timer
+
+class Counter(raftos.Replicated):
+    total: int = 0
+
+    @raftos.command
+    def add(self) -> None:
+        self.total += 3
+
+def add(_=None):
+    counter.add()
+
+def in_processes():
+    for _ in range(3):
+        child = context.Process(target=add)
+        child.start()
+        child.join()
+
+def in_pool():
+    with context.Pool(1) as pool:  # Leaving it kills the workers.
+        pool.map(add, range(3))
+
+seal_timer.PAUSE_S = 1000
+context = multiprocessing.get_context("fork")
+client = raftos.Client()
+counter = client.replicated.open("counter", Counter)
+START()
+[instance] = client.replicated.list()
+print(instance.seal and instance.seal.number)
+"""
+
 
 def run(program):
     ran = subprocess.run(
@@ -125,6 +159,11 @@ def test_process_exits_during_an_endless_command(cluster, call):
 def test_daemon_thread_ends_silently_at_exit(cluster, target):
     """Python aborts if a daemon thread is printing a traceback when the interpreter finalizes."""
     assert "Traceback" not in run(BUSY_DAEMON_THREAD.replace("TARGET", target)).stderr
+
+
+@pytest.mark.parametrize("start", ["in_processes", "in_pool"])
+def test_commands_of_multiprocessing_children_are_sealed(cluster, start):
+    assert run(CHILDREN.replace("START", start)).stdout == "3\n"
 
 
 def test_forked_child_does_not_wait_for_its_parents_threads(cluster):
