@@ -333,10 +333,9 @@ def test_poetry_project_gets_only_its_locked_libraries(cluster, printed):
     assert printed(". b.py") == "23.2"
 
 
-def test_warning_about_another_tools_lock_names_a_way_to_use_it(cluster, printed):
+def test_requirements_beside_declared_dependencies_are_used(printed):
     write({"pyproject.toml": HEAD.format("app") + 'dependencies = ["six"]', "pdm.lock": ""})
     write({"requirements.txt": "six==1.15.0\nidna==3.4", "a.py": f"{LIST}; print(m.version('six'))"})
-    shell(cluster.cli("run", "--project", ".", "a.py").stderr.split("`")[1])
     assert printed(". a.py") == "idna six\n1.15.0"
 
 

@@ -21,12 +21,14 @@ print(json.dumps([sorted(project.package.dependency_group_names()), python, proj
 """
 
 
-def export_poetry(uv: Callable[..., str], copy: Path, flags: Sequence[str]) -> tuple[str, str]:
+def export_poetry(
+    uv: Callable[..., str], copy: Path, flags: Sequence[str], *, is_locked: bool
+) -> tuple[str, str]:
     """Return the requirements that `poetry install` installs, and the Python that it requires.
 
-    `uv` runs in `copy`.
+    `uv` runs in `copy`. Unless the project `is_locked`, a lock there only gives the preferred versions.
     """
-    if not (copy / "poetry.lock").exists():
+    if not is_locked:
         uv(
             *_TOOL,
             "poetry",

@@ -26,27 +26,43 @@ _TRACEBACK = re.compile(r"(?m)^( *)Traceback \(most recent call last\):\n(\1 .*\
 
 def resolve_once(key: tuple[object, ...], resolve: Callable[[Path], bytes]) -> bytes:
     """Call `resolve` with an empty directory, once for each key and index."""
-    settings = sorted((name, value) for name, value in os.environ.items() if name.startswith("UV_"))
-    cached = home() / "job-locks" / hashlib.sha256(repr((*key, settings)).encode()).hexdigest()
+    if content := read_resolved(key):
+        return content
+    import tempfile
+
+    with tempfile.TemporaryDirectory() as directory:
+        resolved = resolve(Path(directory))
+    store_resolved(key, resolved)
+    return resolved
+
+
+def read_resolved(key: tuple[object, ...]) -> bytes | None:
+    """Return what was last stored for this key and index."""
+    cached = _file_of(key)
     with suppress(FileNotFoundError):
         # Versions before 0.7.0 did not sync it, so a power cut may have left it empty or with zeros.
         if (content := cached.read_bytes()) and b"\0" not in content:
             with suppress(OSError):  # The home may be read-only.
                 cached.touch()
             return content
-    import tempfile
+    return None
 
+
+def store_resolved(key: tuple[object, ...], resolved: bytes) -> None:
+    cached = _file_of(key)
     home().mkdir(mode=0o700, parents=True, exist_ok=True)
     cached.parent.mkdir(exist_ok=True)
     with suppress(OSError):
         evict_files(cached.parent, UNUSED_S)
-    with tempfile.TemporaryDirectory() as directory:
-        resolved = resolve(Path(directory))
     with closing(Staging()) as staging:
         with staging.open(cached) as file:
             file.write(resolved)
         staging.commit()
-    return resolved
+
+
+def _file_of(key: tuple[object, ...]) -> Path:
+    settings = sorted((name, value) for name, value in os.environ.items() if name.startswith("UV_"))
+    return home() / "job-locks" / hashlib.sha256(repr((*key, settings)).encode()).hexdigest()
 
 
 def find_uv() -> str | None:

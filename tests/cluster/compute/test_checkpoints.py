@@ -7,9 +7,9 @@ import pytest
 
 from raftos.agent.supervisor import containment
 from raftos.errors import InvalidInput
-from tests.docs.test_docs import DOCS, blocks
 from tests.trees import read, write
 from tests.waiting import wait_until
+from tools.markdown import ROOT, blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300), pytest.mark.usefixtures("project")]
 
@@ -37,7 +37,7 @@ def test_checkpoint_is_that_of_the_last_call(node, access):
 
 
 def test_workers_of_the_barrier_recipe_resume_together(node):
-    [recipe] = blocks(DOCS / "reference/checkpoints.md", "python")
+    [recipe] = blocks(ROOT / "docs/reference/checkpoints.md", "python")
     save = "        progress.write_text("
     crash = "        if (os.environ['RAFTOS_TASK_ATTEMPT'], worker, step) == ('1', 1, 3): os.killpg(0, 9)\n"
     assert save in recipe.text
