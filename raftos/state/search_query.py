@@ -63,6 +63,11 @@ def check_search(text: str) -> None:
     _terms(text)
 
 
+def with_exclusions_required(text: str) -> str:
+    """Return a search in which each `-word` is a required phrase, as a command's option would be meant."""
+    return _TERM.sub(lambda found: f'"{found[0]}"' if found[1] and found[3] else found[0], text)
+
+
 def _terms(text: str) -> list[_Term]:
     """Split a search into its words and phrases. Raises InvalidInput, TooLarge."""
     check_text("search", text, MAX_SEARCH_BYTES)

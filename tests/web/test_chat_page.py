@@ -339,6 +339,7 @@ def test_chat_works_while_unread_counts_are_not_enabled(chat, ann, open_room):
     expect(page.locator(".problem")).to_have_count(0)
 
     samples = ["@ann", "@ANN.", "@anna", "bob@ann.org", "@ann.b", "@ann-", "é@ann", "@anné", "@@ann", "@a.b"]
+    samples += ["请@ann看", "@annさん", "@ann님", "张@ann.org", "𠮷@ann𠮷", "@annครับ"]
     cases = [(name, text) for name in ("ann", "a.b", "a(b", "é") for text in (*samples, "@a(b", "@É", "@é")]
     script = """async cases => {
         const { mentionPattern } = await import("/page/pages/chat-mentions.js");
@@ -443,3 +444,16 @@ def test_three_users_work_through_an_incident_while_the_leader_is_killed(team, c
     assert mentions.count("@cy") == 2
     assert "tty-" not in mentions
     team.restart(leader)
+
+
+def test_mention_in_an_edited_message_is_offered_until_it_is_opened(chat, ann, open_room):
+    chat.create("edits")
+    chat.send_many("edits", ["first", "second"], sender="bob")
+    chat.mark_read("edits", 2, reader="ann")
+    page = open_room(ann, "edits")
+    chat.edit("edits", 1, "请@ann看", sender="bob")
+    expect(page.locator(".messages mark")).to_have_text("@ann")
+    offer = page.get_by_role("button", name="An edit of #1 mentions you")
+    offer.click()
+    expect(offer).to_have_count(0)
+    assert "edits" not in [each.room for each in chat.unread_counts(reader="ann")]

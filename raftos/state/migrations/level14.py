@@ -9,4 +9,5 @@ ACTIONS: tuple[str | Callable[[sqlite3.Connection], None], ...] = (
     "ALTER TABLE submissions ADD COLUMN is_partial INTEGER NOT NULL DEFAULT 0",
     "CREATE TABLE former_nodes (name TEXT PRIMARY KEY, removed_ms INTEGER NOT NULL) STRICT, WITHOUT ROWID",
     "CREATE INDEX former_nodes_age ON former_nodes (removed_ms)",
+    "ALTER TABLE chat_markers ADD COLUMN edited TEXT",
 )

@@ -23,7 +23,14 @@ def test_mention(text):
     assert mention_pattern("ann").search(text)
 
 
-@pytest.mark.parametrize("text", ["ann", "@anna", "bob@ann", "@ann.lee", "@ann-bot", "@annä", "@ann@x.org"])
+@pytest.mark.parametrize("text", ["请@ann看一下", "@annさん", "@ann님", "ユーザー@annへ", "@ann.请看"])
+def test_mention_beside_a_script_without_spaces(text):
+    assert mention_pattern("ann").search(text)
+
+
+@pytest.mark.parametrize(
+    "text", ["ann", "张@ann.org", "@anna", "bob@ann", "@ann.lee", "@ann-bot", "@annä", "@ann@x.org"]
+)
 def test_no_mention(text):
     assert not mention_pattern("ann").search(text)
 
@@ -52,6 +59,78 @@ def test_counts_follow_markers_edits_redactions_and_retention(tmp_path):
         assert [each.sequence async for each in admin.chat.unread(reader="ann", mentions=True)] == [4]
         await admin.chat.mark_read("ops", 4, reader="ann")
         assert await counts(admin, reader="ann") == {"ops": (2, 0)}
+
+    run(tmp_path, scenario)
+
+
+async def missed(client, **options):
+    return [each.sequence async for each in client.chat.unread(reader="ann", **options)]
+
+
+async def read_room(admin, *texts):
+    await admin.chat.create("ops")
+    await admin.chat.send_many("ops", texts, sender="bob")
+    await admin.chat.mark_read("ops", len(texts), reader="ann")
+
+
+@pytest.mark.parametrize("old", ["plain", "@anna", "@annä", "bob@ann.org"])
+def test_mention_that_is_edited_into_a_read_message_is_unread(tmp_path, old):
+    async def scenario(_api, admin):
+        await read_room(admin, old, "later")
+        await admin.chat.edit("ops", 1, f"{old} 请@Ann看", sender="bob")
+        assert await counts(admin, reader="ann") == {"ops": (1, 1)}
+        await admin.chat.send("ops", "new", sender="bob")
+        assert await missed(admin) == [1, 3]
+        assert await missed(admin, mentions=True) == [1]
+        await admin.chat.mark_read("ops", 3, reader="ann")
+        assert await missed(admin, mark=True) == [1]
+        assert await counts(admin, reader="ann") == {}
+
+    run(tmp_path, scenario)
+
+
+def test_read_message_stays_read_unless_it_has_a_new_mention_now(tmp_path):
+    async def scenario(_api, admin):
+        await read_room(admin, "@ann typo", "2", "3", "4", "5")
+        await admin.chat.edit("ops", 1, "@ann fixed", sender="bob")
+        await admin.chat.edit("ops", 2, "@anna", sender="bob")
+        for sequence in (3, 4, 5):
+            await admin.chat.edit("ops", sequence, "@ann", sender="bob")
+        await admin.chat.redact("ops", 3, sender="bob")
+        await admin.chat.edit("ops", 4, "nobody", sender="bob")
+        assert await missed(admin) == [5]
+        await admin.chat.mark_read("ops", 5, reader="ann")
+        assert await counts(admin, reader="ann") == {}
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("was_read", [True, False])
+def test_marking_leaves_what_changed_after_the_listing(tmp_path, was_read):
+    async def scenario(_api, admin):
+        await read_room(admin, "1")
+        await admin.chat.send("ops", "2", sender="bob")
+        if not was_read:
+            await admin.chat.mark_read("ops", 0, reader="ann")
+        async for message in admin.chat.unread(reader="ann", mark=True):
+            if message.sequence == 2:
+                await admin.chat.edit("ops", 1, "@ann", sender="bob")
+                await admin.chat.edit("ops", 2, "@ann", sender="bob")
+                await admin.chat.send("ops", "3", sender="bob")
+        assert await missed(admin) == [1, 2, 3]
+
+    run(tmp_path, scenario)
+
+
+def test_marking_does_not_reach_a_new_room_of_the_same_name(tmp_path):
+    async def scenario(_api, admin):
+        await admin.chat.create("ops")
+        await admin.chat.send("ops", "old")
+        async for _ in admin.chat.unread(reader="ann", mark=True):
+            await admin.chat.delete("ops")
+            await admin.chat.create("ops")
+            await admin.chat.send("ops", "new")
+        assert await missed(admin) == [1]
 
     run(tmp_path, scenario)
 

@@ -28,11 +28,20 @@ def test_lines_keep_their_order_across_commands(raftos, count, width):
     assert texts() == lines
 
 
-@pytest.mark.parametrize("bad", [b"\x1b[31m", b"\xff", b"x" * 70_000], ids=["control", "bytes", "long"])
+@pytest.mark.parametrize("bad", [b"\x1b[2J", b"\xff", b"x" * 70_000], ids=["control", "bytes", "long"])
 def test_lines_before_a_bad_one_are_sent(raftos, bad):
     raftos("chat", "create", "log")
-    assert raftos("chat", "send", "log", "-", "--lines", stdin=b"a\nb\n%b\nc\n" % bad).exit_code == 2
+    done = raftos("chat", "send", "log", "-", "--lines", stdin=b"a\n\nb\n%b\nc\n" % bad)
+    assert done.exit_code == 2
+    assert "line 4" in done.stderr
     assert texts() == ["a", "b"]
+
+
+def test_colour_codes_are_removed_from_lines(raftos):
+    raftos("chat", "create", "log")
+    coloured = b"\x1b[01;31m\x1b[KFAILED\x1b[m\x1b[K a\n\x1b(B\x1b[0m\nb\n"
+    assert raftos("chat", "send", "log", "-", "--lines", stdin=coloured).exit_code == 0
+    assert texts() == ["FAILED a", "b"]
 
 
 def test_group_is_handed_over_before_the_next_read():

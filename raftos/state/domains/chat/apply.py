@@ -7,6 +7,7 @@ from itertools import takewhile
 from typing import Any, NamedTuple
 
 from raftos.levels import (
+    EDITED_MENTIONS_SINCE,
     LOCAL_INDEX_SINCE,
     POLICIES_SINCE,
     ROOM_CHANGES_SINCE,
@@ -17,6 +18,7 @@ from raftos.levels import (
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
+from raftos.state.domains.chat.edited_mentions import edits_after_mark, edits_of, record_edit, store_edits
 from raftos.state.domains.chat.types import (
     MAX_READERS,
     MAX_TRIM,
@@ -102,6 +104,7 @@ _MESSAGE = """
 _CHANGE = "UPDATE chat_messages SET text = ?, edited_ms = ifnull(?, edited_ms) WHERE revision = ?"
 _SET_CHANGED = "UPDATE chat_messages SET changed = ? WHERE revision = ?"
 _READ = "SELECT sequence FROM chat_markers WHERE room = ? AND reader = ?"
+_CREATED = "SELECT created_revision FROM chat_rooms WHERE number = ?"
 _READERS = "SELECT count(*) FROM chat_markers WHERE room = ?"
 _MARK = "INSERT OR REPLACE INTO chat_markers (room, reader, sequence) VALUES (?, ?, ?)"
 _UNMARK = "DELETE FROM chat_markers WHERE room = ? AND reader = ?"
@@ -299,6 +302,8 @@ def apply_edit(db: sqlite3.Connection, command: Edit, context: Context) -> Resul
     _replace_text(db, context, (revision, text), command.text, context.time_ms)
     if context.level >= POLICIES_SINCE:
         context.run(_SET_LOGIN, (command.login or None, revision))
+    if context.level >= EDITED_MENTIONS_SINCE:
+        record_edit(db, command, text, context)
     context.emit(MessageEdited(command.room, command.sequence))
     return Ok(Posted(command.room, command.sequence, context.revision))
 
@@ -358,6 +363,10 @@ def apply_mark(db: sqlite3.Connection, command: Mark, context: Context) -> Resul
     if room is None:
         return missing(command.room)
     number, last = room[:2]
+    if isinstance(command.revision, int) and db.execute(_CREATED, (number,)).fetchone()[0] > command.revision:
+        return Rejected(
+            "not_found", f"the room {shown(command.room)} was deleted, and a new room has its name"
+        )
     if command.sequence > last:
         return Rejected(
             "not_found",
@@ -370,7 +379,12 @@ def apply_mark(db: sqlite3.Connection, command: Mark, context: Context) -> Resul
         )
     row = db.execute(_READ, (number, command.reader)).fetchone()
     read = row[0] if row else 0
+    has_edits = context.level >= EDITED_MENTIONS_SINCE and command.sequence > 0
+    edits = edits_after_mark(db, number, command, read) if has_edits else {}
     if 0 < command.sequence <= read or command.sequence == read:
+        if has_edits and edits != edits_of(db, number, command.reader):
+            store_edits(number, command.reader, edits, context)
+            context.emit(MarkerMoved(command.room, command.reader, read))
         return Ok(Marked(command.room, command.reader, read))
     rejected = None if row else _check_marker_limit(db, number, context)
     if rejected is not None:
@@ -379,6 +393,8 @@ def apply_mark(db: sqlite3.Connection, command: Mark, context: Context) -> Resul
         context.run(_MARK, (number, command.reader, command.sequence))
     else:
         context.run(_UNMARK, (number, command.reader))
+    if edits:
+        store_edits(number, command.reader, edits, context)
     marker_bytes = ROW_BYTES + len(command.reader.encode())
     if not read:
         context.counts[STATE_BYTES] += marker_bytes

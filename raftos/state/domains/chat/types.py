@@ -39,6 +39,7 @@ import msgspec
 from raftos.errors import InvalidInput
 from raftos.levels import (
     EDIT_CONDITIONS_SINCE,
+    EDITED_MENTIONS_SINCE,
     MENTIONS_SINCE,
     POLICIES_SINCE,
     POST_MANY_SINCE,
@@ -284,11 +285,22 @@ class Mark(Command, frozen=True, tag="chat.mark"):
     room: Room
     reader: Annotated[str, described(f"The reader: {_NAME}", **_NAME_LIMITS)]
     sequence: Annotated[int, described("The last message read; 0 removes the marker.", minimum=0)]
+    revision: Annotated[
+        int | msgspec.UnsetType,
+        described(
+            "From `chat.unread`, before the messages were read. Mentions that were edited in up to it are "
+            "marked, and later ones stay unread.",
+            minimum=1,
+        ),
+        features.since(EDITED_MENTIONS_SINCE),
+    ] = msgspec.UNSET
 
     def validate(self) -> None:
         check_name("room", self.room, MAX_NAME_BYTES)
         check_name("reader", self.reader, MAX_NAME_BYTES)
         check_number("sequence", self.sequence, 0)
+        if self.revision is not msgspec.UNSET:
+            check_number("revision", self.revision, 1)
 
 
 class Trim(Command, frozen=True, tag="chat.trim"):
@@ -503,12 +515,18 @@ class RoomInfo(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class RoomUnread(msgspec.Struct, frozen=True):
-    """A room's messages after the sequence `read`, without redacted ones, and how many mention the reader."""
+    """A room's messages after the sequence `read`, without redacted ones, and how many mention the reader.
+
+    Both counts include `edited`: the messages up to `read` into which a mention was edited after they were
+    read. `revision` is for `chat.mark`, and is 0 below feature level 14.
+    """
 
     room: str
     read: int
     unread: int
     mentions: int
+    edited: tuple[int, ...] = ()
+    revision: int = 0
 
 
 class UnreadRooms(msgspec.Struct, frozen=True):

@@ -1,7 +1,7 @@
 """Counts and lists what a reader has missed.
 
-Nothing is stored for a mention. A partial index holds the messages that have an `@` or are redacted, so the
-results follow edits, redactions and retention, and other messages cost nothing.
+Nothing is stored for a posted mention. A partial index holds the messages that have an `@` or are redacted,
+so the results follow edits, redactions and retention, and other messages cost nothing.
 """
 
 from __future__ import annotations
@@ -13,9 +13,12 @@ from itertools import islice
 
 from raftos.common.mentions import mention_pattern
 from raftos.errors import NotFound
+from raftos.levels import EDITED_MENTIONS_SINCE
 from raftos.state.domains.chat.apply import ROOM_BY_NAME, missing
+from raftos.state.domains.chat.edited_mentions import edits_of
 from raftos.state.domains.chat.queries import Visible, found_messages
 from raftos.state.domains.chat.types import FoundPage, Mentions, RoomUnread, Unread, UnreadRooms
+from raftos.state.tally import enabled_level
 
 _NOTABLE = """
 FROM chat_messages INDEXED BY chat_notable
@@ -29,7 +32,14 @@ ORDER BY sequence
 _ROOMS = """
 SELECT number, chat_rooms.room, last, max(trimmed, ifnull(sequence, 0)) FROM chat_rooms
 LEFT JOIN chat_markers ON chat_markers.room = number AND reader = ?
-WHERE last > max(trimmed, ifnull(sequence, 0)) ORDER BY chat_rooms.room
+WHERE last > max(trimmed, ifnull(sequence, 0)) {} ORDER BY chat_rooms.room
+"""
+_EDITED_TEXT = "SELECT text FROM chat_messages WHERE room = ? AND sequence = ? AND sender <> ?"
+_REVISION = """
+SELECT max(
+    ifnull((SELECT max(revision) FROM chat_messages), 0),
+    ifnull((SELECT max(changed) FROM chat_messages WHERE changed IS NOT NULL), 0)
+)
 """
 
 
@@ -40,16 +50,33 @@ def _mentions(db: sqlite3.Connection, room: int, after: int, name: str) -> Itera
         yield from ((revision, sequence) for revision, sequence, text in rows if pattern.search(text))
 
 
+def _edited(db: sqlite3.Connection, room: int, name: str) -> Iterator[int]:
+    """Yield the sequence of each message that got a mention after it was read, and still has it."""
+    for sequence in sorted(edits_of(db, room, name)):
+        row = db.execute(_EDITED_TEXT, (room, sequence, name)).fetchone()
+        if row and mention_pattern(name).search(row[0]):
+            yield sequence
+
+
 def count_unread(db: sqlite3.Connection, query: Unread, visible: Visible | None = None) -> UnreadRooms:
     """Return the rooms that are `visible` and have unread messages, by name."""
     items = []
-    for number, room, last, read in db.execute(_ROOMS, (query.reader,)).fetchall():
+    has_edits = enabled_level(db) >= EDITED_MENTIONS_SINCE
+    revision = db.execute(_REVISION).fetchone()[0] if has_edits else 0
+    rooms = _ROOMS.format("OR edited IS NOT NULL" if has_edits else "")
+    for number, room, last, read in db.execute(rooms, (query.reader,)).fetchall():
         if visible is not None and not visible(room):
             continue
         [(redacted,)] = db.execute(_REDACTED, {"room": number, "after": read})
-        mentions = sum(1 for _ in _mentions(db, number, read, query.reader))
-        if last - read > redacted:
-            items.append(RoomUnread(room, read=read, unread=last - read - redacted, mentions=mentions))
+        edited = tuple(_edited(db, number, query.reader)) if has_edits else ()
+        mentions = len(edited) + sum(1 for _ in _mentions(db, number, read, query.reader))
+        unread = len(edited) + last - read - redacted
+        if unread:
+            items.append(
+                RoomUnread(
+                    room, read=read, unread=unread, mentions=mentions, edited=edited, revision=revision
+                )
+            )
     return UnreadRooms(items)
 
 

@@ -32,6 +32,19 @@ function messageActions(room, reader, run) {
   };
 }
 
+/** Offers the messages that an edit has given a mention after they were read. Opening one marks it. */
+function EditedMentions({ room, reader, run, onJump }) {
+  const { answer } = useAnswer("chat/unread", { reader }, ["chat.edited", "chat.redacted", "chat.marked"]);
+  const edited = answer?.items.find((each) => each.room === room)?.edited ?? [];
+  const open = (sequence) => {
+    onJump(sequence);
+    run(async () => void (await commandAs(reader, "chat/mark", { room, reader, sequence })));
+  };
+  const button = (sequence) =>
+    html`<button class="quiet" onClick=${() => open(sequence)}>An edit of #${sequence} mentions you</button>`;
+  return edited.length > 0 && html`<p class="banner">${edited.map(button)}</p>`;
+}
+
 function Conversation({ room, reader, chosen, markers, isArchived, action, onReplaced }) {
   const stored = storedMarker(markers, reader);
   const marker = useMarker(room, reader, stored);
@@ -47,6 +60,7 @@ function Conversation({ room, reader, chosen, markers, isArchived, action, onRep
     <${Log} key=${place.key} room=${room} reader=${reader} start=${place.start} place=${place}
       marker=${may("user") ? marker : null} firstUnread=${firstUnread} chosen=${chosen} actionsOf=${actionsOf}
       isArchived=${isArchived} onJump=${jump} onReplaced=${onReplaced} />
+    ${may("user") && html`<${EditedMentions} room=${room} reader=${reader} run=${action.run} onJump=${jump} />`}
     ${marker.problem && html`<p class="hint">${marker.problem}</p>`}
     ${action.message}
     ${isArchived && html`<p class="banner">This room is archived and read-only.</p>`}
