@@ -54,6 +54,7 @@ CREATE TABLE chat_markers (
     room INTEGER NOT NULL,
     reader TEXT NOT NULL,
     sequence INTEGER NOT NULL,
+    edited TEXT,  -- level 14
     PRIMARY KEY (room, reader)
 ) STRICT, WITHOUT ROWID;
 
