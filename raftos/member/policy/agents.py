@@ -17,10 +17,10 @@ async def prepare_removal(
     """
     if who is MEMBER:  # The agent of a removed member has no token.
         return
+    if not command.force:  # Also while it is alive, because its volumes can be moved only then.
+        await _require_no_volumes(member, command.name, deadline)
     found = await member.query_own(agents.Get(command.name), deadline)
     if isinstance(found, agents.Agent) and found.state == "down":
-        if not command.force:
-            await _require_no_volumes(member, command.name, deadline)
         await member.submit_own(access.RevokeAgent(found.id), deadline)
 
 
