@@ -16,6 +16,7 @@ import pytest
 from raftos.launcher import index, live_copy, snapshot
 from raftos.launcher.files import listing_of
 from raftos.launcher.packing import Packer
+from raftos.launcher.rereading import Witnesses
 from raftos.launcher.snapshot import BusyError
 from tests.trees import read, write
 from tests.unit.jobs.attempts import FileStore, start_attempt, stored
@@ -55,9 +56,9 @@ def copy_of():
         shutil.rmtree(name, ignore_errors=True)
         Path(name).mkdir()
     found = index.new_index("", 0)
-    packer = Packer(found, index.new_index("", 0), Path("packs"))
+    packer = Packer(found, index.new_index("", 0), Path("packs"), Witnesses())
     with live_copy.copied_snapshot(Path.cwd(), {}, lambda: False) as copied:
-        packer.pack(copied)
+        packer.pack(copied, stamped=())
     index.restore(index.encode(found), Path("copy"), download)
     return Path("copy/checkpoint")
 

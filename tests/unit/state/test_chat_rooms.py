@@ -17,7 +17,9 @@ from raftos.state.domains.chat import (
     Rooms,
     Search,
     SetRetention,
+    Unread,
 )
+from raftos.state.features import required_level
 from tests.unit.enabling import enabled
 from tests.unit.state.chat_messages import code_of, found, post, sequences, settle
 
@@ -106,3 +108,15 @@ def test_reopened_room_continues_its_history(latest):
 
 def test_reopening_needs_its_level(room):
     assert code_of(room.do(Archive("r"), Reopen("r"))[1]) == "not_enabled"
+
+
+@pytest.mark.parametrize(("level", "edited"), [(13, []), (14, [(1,)])])
+def test_edited_mentions_are_recorded_from_their_level(feeder, level, edited):
+    enabled(feeder.machine, level)
+    for command in (Create("r"), post(), Mark("r", "bob", 1), Edit("r", 1, "@bob", "ann")):
+        feeder.ok(command)
+    assert [each.edited for each in feeder.ask(Unread("bob")).items] == edited
+
+
+def test_mark_with_a_revision_needs_its_level():
+    assert required_level(Mark("r", "bob", 1, revision=1)) == 14
