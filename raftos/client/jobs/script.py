@@ -109,8 +109,7 @@ def _uv_options(shebang: str, file: Path) -> dict[str, Any]:
     try:
         words = iter(shlex.split(shebang.partition("uv run")[2], comments=True))
     except ValueError as error:
-        warn(f"{file}: the options in the `#!` line are not applied: {error}")
-        return {}
+        raise InvalidInput(f"{file}: cannot parse the `#!` line ({error}); correct its quotes") from None
     ignored = []
     for word in words:
         flag, _, value = word.partition("=")

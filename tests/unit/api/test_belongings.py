@@ -8,6 +8,8 @@ from typing import NamedTuple
 import pytest
 
 from raftos import WorkQueue
+from raftos.client.chat import AsyncChat
+from raftos.client.secrets import AsyncSecrets
 from raftos.errors import Denied
 from raftos.state.domains import etcd
 from raftos.state.domains.table import DOMAINS
@@ -103,5 +105,34 @@ def test_object_is_purged(tmp_path, domain):
         else:
             assert await listed(admin) == []
         assert [each.name for each in await admin.replicated.list()] == ["anna/a"]
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize(
+    ("namespace", "create", "delete", "names"),
+    [
+        (AsyncSecrets, lambda c, name: c.secrets.set(name, "x"), "remove", ["ann/a", "ann/b"]),
+        (AsyncChat, lambda c, name: c.chat.create(name), "delete", ["ann-a", "ann-b"]),
+    ],
+    ids=["secrets", "chat"],
+)
+def test_purge_continues_after_an_object_that_vanished(
+    tmp_path, monkeypatch, namespace, create, delete, names
+):
+    original = getattr(namespace, delete)
+
+    async def lose_the_race(self, name):
+        await original(self, name)
+        await original(self, name)
+
+    async def scenario(api, admin):
+        await admin.access.set_policy("rooms", write=["chat:{user}-*"])
+        async with user(api, admin, "ann", policies=POLICIES) as ann:
+            for name in names:
+                await create(ann, name)
+        await admin.access.remove_user("ann")
+        monkeypatch.setattr(namespace, delete, lose_the_race)
+        assert not (await admin.access.purge_removed("ann")).items
 
     run(tmp_path, scenario)

@@ -185,7 +185,6 @@ def test_script_that_would_run_wrongly_is_rejected(name, text):
         ("--no-sync", ""),
         ("--with-requirements r.txt", ""),
         ("--python /opt/python", ""),
-        ("--with 'six", ""),
         ("--with six", "# /// script\n# [tool.a]\n# ///\n"),
     ],
 )
@@ -193,6 +192,12 @@ def test_option_of_uv_run_that_is_not_applied_draws_a_warning(caplog, options, b
     write({"a.py": f"#!/usr/bin/env -S uv run {options}\n{block}"})
     assert read_script(Path("a.py"))[1:4] == (["python3"], True, {})
     assert "not applied" in caplog.text
+
+
+def test_options_of_uv_run_that_cannot_be_parsed_are_rejected():
+    write({"a.py": "#!/usr/bin/env -S uv run --with 'six\n"})
+    with pytest.raises(InvalidInput, match="#!"):
+        read_script(Path("a.py"))
 
 
 def test_block_may_have_its_end_marker_in_a_string():
