@@ -6,19 +6,20 @@ Stored logs depend on these rules: a change needs a feature level.
 
 from __future__ import annotations
 
+import re
 import sqlite3
 
 from raftos.state.command import Rejected
 from raftos.state.domains.tasks.lifecycle import decode_kept
 from raftos.state.domains.tasks.spec import Spec
 
-_GENERATED_PREFIXES = ("RAFTOS_JOB_", "RAFTOS_FLOW_", "RAFTOS_TRIGGER_", "RAFTOS_GIT_", "TRACEPARENT")
-"""Of the variables that clients add. Some, such as a group's secret, differ in each submission."""
+_GENERATED = re.compile(r"RAFTOS_(JOB|FLOW|TRIGGER|GIT)_.*|TRACEPARENT")
+"""The variables that clients add. Some, such as a group's secret, differ in each submission."""
 
 
 def _inputs_of(spec: Spec) -> dict[str, object]:
     """Return what determines a task's result, by the words with which an error reports a difference."""
-    variables = {name: value for name, value in spec.env.items() if not name.startswith(_GENERATED_PREFIXES)}
+    variables = {name: value for name, value in spec.env.items() if not _GENERATED.fullmatch(name)}
     return {
         "a different command, script or inputs": (spec.argv, spec.image),
         "different variables": variables,
