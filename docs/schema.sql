@@ -785,12 +785,18 @@ CREATE TABLE task_attempts (
     exit_code INTEGER,
     reason TEXT,
     usage BLOB,
+    cause TEXT,  -- level 14
     PRIMARY KEY (task, attempt)
 ) STRICT, WITHOUT ROWID;
 
 CREATE TABLE task_group_restarts (  -- level 4
     first INTEGER PRIMARY KEY,
     last INTEGER NOT NULL
+) STRICT;
+
+CREATE TABLE task_notices (  -- level 14
+    id INTEGER PRIMARY KEY,
+    notice BLOB NOT NULL
 ) STRICT;
 
 CREATE TABLE task_queues (  -- level 7
@@ -820,7 +826,8 @@ CREATE TABLE tasks (
     result BLOB,
     item BLOB,
     metered_ms INTEGER NOT NULL DEFAULT 0,  -- level 4
-    cancelled_by TEXT  -- level 13
+    cancelled_by TEXT,  -- level 13
+    cause TEXT  -- level 14
 ) STRICT;
 CREATE INDEX tasks_open ON tasks (id) WHERE state < 4;
 CREATE INDEX tasks_running ON tasks (id) WHERE state IN (2, 3);  -- level 4

@@ -45,16 +45,15 @@ class JobRuntime:
         problem = f"no: {self._user or 'the task user'} cannot run any python3 of version 3.11 or later"
         return {
             layout.LAUNCHER_LABEL: "yes" if self._python else problem,
-            layout.V6_LABEL: "yes",
-            **dict.fromkeys(layout.EARLIER_LABELS, "yes"),
+            **dict.fromkeys(layout.IMPLIED_LABELS, "yes"),
             layout.UV_LABEL: "yes" if self._uv else "no",
             layout.CLI_LABEL: "yes" if self._cli else "no",
             "arch": os.uname().machine,
         }
 
     def prepare(self, argv: list[str]) -> tuple[list[str], dict[str, str]]:
-        """Return the command and default variables of a task; only those of a job change."""
-        if argv[0] != layout.PROGRAM or self._python is None:
+        """Return the command and default variables of a job."""
+        if self._python is None:
             return argv, {}
         try:
             self._write_archive()

@@ -24,7 +24,7 @@ from raftos.client.services.identity import DIRECTORY_VARIABLE
 from raftos.common.limits import MAX_PAUSE_S
 from raftos.launcher import layout
 from raftos.rpc.agents import Assigned
-from raftos.state.domains.tasks import CORE, LARGE_OUTPUT_BYTES, Spec
+from raftos.state.domains.tasks import CORE, LARGE_OUTPUT_BYTES, Spec, job_of
 from raftos.state.domains.tasks.instance import TRANSFER_WARNING, TransferStep, VolumeMount
 from raftos.state.domains.volumes import volume_variable
 
@@ -36,7 +36,7 @@ _SECRET_FILE = ".raftos-secrets/{}"  # noqa: S105 - a path
 
 def is_job(spec: Spec) -> bool:
     """Whether the job launcher runs it. With an image, a program of that name could be the image's own."""
-    return spec.argv[:1] == (layout.PROGRAM,) and (spec.image is None or spec.has_launcher_token)
+    return job_of(spec) is not None and (spec.image is None or spec.has_launcher_token)
 
 
 def can_resume(assigned: Assigned) -> bool:

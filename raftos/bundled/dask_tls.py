@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 def security_of(secret: str) -> Any:
     """A `distributed.Security` for 32 bytes in hex. Ed25519 is deterministic, so all get one certificate."""
     key = Ed25519PrivateKey.from_private_bytes(bytes.fromhex(secret))
-    name = x509.Name.from_rfc4514_string("CN=raftos-job")
+    name = x509.Name.from_rfc4514_string("CN=raftos-dask")
     builder = x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(key.public_key())
     builder = builder.not_valid_before(datetime(2020, 1, 1, tzinfo=UTC))
     builder = builder.not_valid_after(datetime(2120, 1, 1, tzinfo=UTC))

@@ -4,8 +4,7 @@
     small/damaged-T/chunks.sqlite3    a damaged file, never written again
 
 Writes that arrive while the disk is busy share the next transaction. The intact chunks of a damaged file stay
-readable in place, and `maintain` copies them once there is space. Only `discard_damaged` deletes it. Version
-0.3.0 can open this layout: it merges the numbered files into the last one.
+readable in place, and `maintain` copies them once there is space. Only `discard_damaged` deletes it.
 """
 
 from __future__ import annotations

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import replace
 
@@ -12,6 +13,7 @@ from raftos.client.core import Core
 from raftos.client.import_lock import IMPORT_LOCK
 from raftos.client.options.spec import build_spec, finished
 from raftos.client.options.table import job_arguments
+from raftos.client.typed_jobs import send_typed
 from raftos.client.volumes import warn_of_namesakes
 from raftos.common.textinput import warn
 from raftos.errors import Conflict, InvalidInput
@@ -19,6 +21,9 @@ from raftos.rpc.definitions import COMPARE, CompareDefinition, Difference
 from raftos.state.domains.services import PutService
 from raftos.state.domains.tasks.spec import Spec
 from raftos.state.domains.triggers import PutTrigger
+
+if TYPE_CHECKING:
+    from raftos.client.jobs.store import JobStore
 
 Put = TypeVar("Put", PutService, PutTrigger)
 _OF_BOTH = ("notify", "output_to", "env")
@@ -37,30 +42,38 @@ def _has_stored_inputs(options: Mapping[str, Any]) -> bool:
     return options.get("each_file") is not None or any(map(is_stored, options.get("inputs") or ()))
 
 
+def _needs_staging(options: Mapping[str, Any]) -> bool:
+    has_files = options.get("flow") or options.get("script") or any(job_arguments(options).values())
+    return bool(has_files) or _has_stored_inputs(options)
+
+
 async def staged(
-    core: Core, command: Put, argv: Sequence[str], options: Mapping[str, Any], *, upload: bool = True
+    core: Core, command: Put, argv: Sequence[str], options: Mapping[str, Any], store: JobStore | None = None
 ) -> Put:
     """Upload the script and inputs that the options name, and return the command that runs them.
 
     Raises InvalidInput.
     """
+    if not _needs_staging(options):
+        return replace(command, spec=finished(command.spec))
+    with IMPORT_LOCK:
+        from raftos.client.files import AsyncFiles
+        from raftos.client.jobs import AsyncJobs
+        from raftos.client.jobs.store import JobStore
+        from raftos.client.tasks import AsyncTasks
+
+    files = AsyncFiles(core)
+    store = store or JobStore(core, files)
     definition = _qualified_name(command)
     if flow := options.get("flow"):
         with IMPORT_LOCK:
             from raftos.client.flows.scheduled import stage_flow
 
         replace(command, spec=replace(command.spec, argv=("flow",))).validate()  # Before uploading.
-        spec = await stage_flow(core, Path(flow), command.spec, definition, upload=upload)
+        spec = await stage_flow(core, Path(flow), command.spec, definition, store)
         return replace(command, spec=spec)
     script = options.get("script")
     given = {name: value for name, value in job_arguments(options).items() if value}
-    if not (script or given or _has_stored_inputs(options)):
-        return replace(command, spec=finished(command.spec))
-    with IMPORT_LOCK:
-        from raftos.client.files import AsyncFiles
-        from raftos.client.jobs import AsyncJobs
-        from raftos.client.tasks import AsyncTasks
-
     if not (script or argv or "module" in given or command.spec.image):
         raise InvalidInput("give the script or command together with its inputs")
     unstaged = replace(command.spec, argv=("script", *argv), output_to=None)  # It has no manifest yet.
@@ -71,16 +84,15 @@ async def staged(
 
         # The options describe the tasks that each run submits, not the task that submits them.
         base = build_spec("trigger", Spec(()), {key: options.get(key) for key in _OF_BOTH})
-        spec = await stage_job(core, command.name, argv, options, base, upload=upload)
+        spec = await stage_job(core, command.name, argv, options, base, store)
         return replace(command, spec=spec, count=None)
     is_array = bool(options.get("count"))
-    jobs = AsyncJobs(core, AsyncFiles(core), AsyncTasks(core), definition=definition, is_array=is_array)
+    jobs = AsyncJobs(core, files, AsyncTasks(core), definition=definition, is_array=is_array, store=store)
     spec = await jobs.stage(
         script,
         argv,
         expires=False,
         base=command.spec,
-        upload=upload,
         **given,
     )
     if isinstance(command, PutService):
@@ -92,9 +104,7 @@ async def apply_definition(
     core: Core, command: Put, argv: Sequence[str], options: Mapping[str, Any], *, dry_run: bool
 ) -> Difference:
     """Compare, then upload and write if anything differs. Raises InvalidInput, Denied, Conflict."""
-    planned = await staged(core, command, argv, options, upload=False)
-    planned.validate()
-    difference = await core.ask(COMPARE, CompareDefinition(planned))
+    difference = await _compare(core, command, argv, options)
     if options.get("access") is None:
         _warn_of_lost_access(command, difference)
     if dry_run or not difference.changes:
@@ -102,10 +112,25 @@ async def apply_definition(
     if command.if_revision not in {None, difference.revision}:
         raise Conflict(f"{command.name} was changed meanwhile; retry")
     command = replace(await staged(core, command, argv, options), if_revision=difference.revision)
-    written = await core.command(command, dict)
+    written = await send_typed(partial(core.command, decode=dict), command)
     if getattr(command, "volumes", None):
         await warn_of_namesakes(core, written["revision"])
     return replace(difference, version=written.get("version", 0))
+
+
+async def _compare(core: Core, command: Put, argv: Sequence[str], options: Mapping[str, Any]) -> Difference:
+    """Return what a definition would change. Nothing is uploaded."""
+    with IMPORT_LOCK:
+        from raftos.client.files import AsyncFiles
+        from raftos.client.jobs.differences import explained
+        from raftos.client.jobs.store import DryStore
+
+    files = AsyncFiles(core)
+    store = DryStore(core, files)
+    planned = await staged(core, command, argv, options, store)
+    planned.validate()
+    difference = await send_typed(lambda each: core.ask(COMPARE, CompareDefinition(each)), planned)
+    return replace(difference, changes=await explained(files, difference.changes, store.contents))
 
 
 def _warn_of_lost_access(command: PutService | PutTrigger, difference: Difference) -> None:

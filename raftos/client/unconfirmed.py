@@ -12,25 +12,21 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
 from typing import Literal
 
 import msgspec
 
 from raftos.client.core import Core
-from raftos.errors import NotEnabled, NotFound
 from raftos.rpc.cluster import MEMBERS, ShowMembers
 from raftos.state.command import MAX_ROWS
 from raftos.state.domains.agents import Agent, Agents, list_all
 from raftos.state.domains.services import ListLostInstances, LostInstances
-from raftos.state.domains.tasks import List, Page, Show, State, Task, TaskDetail
-from raftos.state.domains.tasks.causes import ended_without_report
+from raftos.state.domains.tasks import List, Page, Task
 from raftos.state.domains.volumes import ListVolumes, Volume, Volumes
 
 UnconfirmedKind = Literal["task", "instance", "volume"]
 MAX_NAMED = 10
 """The items of one node that a warning names."""
-_LOST_STATES: tuple[State, ...] = ("failed", "cancelled")
 
 
 class Unconfirmed(msgspec.Struct, frozen=True, kw_only=True):
@@ -113,28 +109,8 @@ def _item_of(subject: Task | Volume, nodes: Mapping[str, Agent]) -> Unconfirmed:
 
 async def _lost_instances(core: Core, down_since_ms: Mapping[str, int]) -> list[Task]:
     """Return the instances that may still run on these nodes, of any owner."""
-    try:
-        found = (await core.query(ListLostInstances(), LostInstances)).items
-    except NotEnabled:  # A member of 0.11.0, during a rolling upgrade.
-        return [task async for task in _lost_among_visible_tasks(core, down_since_ms)]
+    found = (await core.query(ListLostInstances(), LostInstances)).items
     return [task for task in found if task.node in down_since_ms]
-
-
-async def _lost_among_visible_tasks(core: Core, down_since_ms: Mapping[str, int]) -> AsyncIterator[Task]:
-    """Yield the instances that the cluster has ended since their node went down, and that had no lease."""
-    for state in _LOST_STATES:
-        async for task in _tasks(core, List(state=state, kind="service", limit=MAX_ROWS)):
-            since_ms = down_since_ms.get(task.node or "")
-            if since_ms is None or task.since_ms < since_ms:
-                continue
-            if ended_without_report(task.exit_code, task.reason) and not await _had_lease(core, task):
-                yield task
-
-
-async def _had_lease(core: Core, task: Task) -> bool:
-    with suppress(NotFound):  # It has just expired.
-        return (await core.query(Show(task.id), TaskDetail)).has_service_lease is True
-    return False
 
 
 async def _nodes(core: Core) -> dict[str, Agent]:

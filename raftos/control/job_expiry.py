@@ -33,6 +33,7 @@ from raftos.state.domains.services import queries as service_queries
 from raftos.state.domains.tasks import queries as task_queries
 from raftos.state.domains.tasks.lifecycle import decode_kept
 from raftos.state.domains.tasks.naming import not_archived
+from raftos.state.domains.tasks.spec import job_of
 from raftos.state.domains.triggers import queries as trigger_queries
 
 DAY_MS = 86_400_000
@@ -84,7 +85,7 @@ def pinned_in_use(db: sqlite3.Connection) -> set[str]:
     """The folders that a trigger, a kept service version or a stored task refers to."""
     domains = (trigger_queries, service_queries, task_queries)
     specs = chain.from_iterable(domain.specs_containing(db, b"/pinned-") for domain in domains)
-    return {path.rpartition("/")[0] for spec in specs for path in spec.argv[1:2]}
+    return {job.folder for job in map(job_of, specs) if job}
 
 
 async def plan(query: Read, read: ReadAtOnce, now_ms: int) -> AsyncIterator[list[Any]]:

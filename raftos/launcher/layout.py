@@ -14,8 +14,7 @@ import hashlib
 import os
 import re
 import zlib
-from collections.abc import Sequence
-from typing import Any, NamedTuple, NotRequired, TypedDict
+from typing import Any, NotRequired, TypedDict
 
 PROGRAM = "raftos-job"
 FAILED = 125
@@ -23,14 +22,8 @@ FAILED = 125
 JOBS_FOLDER = "/.jobs"
 LOGS_FOLDER = "logs"
 LAUNCHER_LABEL = "launcher"
-V2_LABEL = "launcher_v2"
-V3_LABEL = "launcher_v3"
-V4_LABEL = "launcher_v4"
-V5_LABEL = "launcher_v5"
-EARLIER_LABELS = (V2_LABEL, V3_LABEL, V4_LABEL, V5_LABEL)
-"""Tasks, triggers and services that were stored up to 0.11.0 require these."""
-V6_LABEL = "launcher_v6"
-"""The launcher resumes only from declared checkpoints. An older one would guess which states are whole."""
+IMPLIED_LABELS = tuple(f"launcher_v{version}" for version in range(2, 7))
+"""Every node has them, because stored tasks, triggers and services may require them."""
 UV_LABEL = "uv"
 UV_OPTIONS_FILE = "options.json"
 """Among an environment's files: more arguments for the uv command that creates it."""
@@ -83,7 +76,7 @@ RELAY_MARKER = ".raftos-relay"
 """Created in the scratch directory if only the launcher gets the stop signal, and must pass it on."""
 CHECKPOINT_FOLDER = "checkpoint"
 CHECKPOINT_FILE = "files.tar"
-"""The newest checkpoint's index. Up to 0.11.0 it was a tar archive, and members know it by this name."""
+"""The newest checkpoint's index. A stored one may also be a tar archive (`archive.py`)."""
 NEXT_FILE = "next.tar"
 """The index of a checkpoint that is being uploaded."""
 PACKS_FOLDER = "packs"
@@ -93,8 +86,6 @@ REJECTED_FILE = "rejected.tar"
 """A CHECKPOINT_FILE that a retry has set aside, to start from the spare."""
 FINAL_MARKER = "final"
 """A folder, which needs no quota, in CHECKPOINT_FOLDER: an automatic job's attempt has stored its end."""
-MISSING_MARKER = "outputs-missing"
-"""Likewise, up to 0.11.0: the attempt resumed without the outputs that had been written by then."""
 UNDECLARED_MARKER = "undeclared"
 """Likewise: the attempt has files in `$RAFTOS_CHECKPOINT`, but has not declared a checkpoint."""
 MOVED_MARKER = "path-changed"
@@ -106,9 +97,6 @@ INTERRUPTED_MARKER = "interrupted"
 PATH_CHANGED = (
     "the checkpoint resumed under another path, so absolute paths in it are stale; "
     "check the result, and see 'Paths' in docs/reference/jobs.md"
-)
-OUTPUTS_MISSING = (
-    "an earlier attempt's outputs were discarded, and are missing unless the job wrote them again"
 )
 NOT_KEPT = (
     "the files in $RAFTOS_CHECKPOINT are not kept for the next attempt; run `raftos-checkpoint` after each "
@@ -193,29 +181,6 @@ class Order(TypedDict):
     """By path in the task's tree: 1 for the newest inputs, 2 for the next, and so on."""
     shards: list[str]
     """Empty, or the hashes of the ages of the inputs in each of the manifest's shards."""
-
-
-class JobCommand(NamedTuple):
-    """The parts of a job's command."""
-
-    manifest: str
-    """The manifest's path in the file store."""
-    program: tuple[str, ...]
-
-    @classmethod
-    def parse(cls, argv: Sequence[str]) -> JobCommand | None:
-        """Return the parts of a task's command; None if it is no job."""
-        if len(argv) < 2 or argv[0] != PROGRAM or not argv[1].startswith(f"{JOBS_FOLDER}/"):
-            return None
-        return cls(argv[1], tuple(argv[2:]))
-
-    @property
-    def argv(self) -> tuple[str, ...]:
-        return (PROGRAM, self.manifest, *self.program)
-
-    @property
-    def root(self) -> str:
-        return root_of(self.manifest)
 
 
 def has_several_inputs(manifest: Manifest) -> bool:

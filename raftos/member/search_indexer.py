@@ -21,9 +21,9 @@ import structlog
 
 from raftos.common.background import Jobs
 from raftos.errors import NotReady
-from raftos.levels import LOCAL_INDEX_SINCE
+from raftos.levels import MIN_LEVEL
 from raftos.member.health.low_priority import start_thread
-from raftos.state.domains.chat.indexing import SEGMENT_BYTES, Indexer, has_large_replicated_index
+from raftos.state.domains.chat.indexing import SEGMENT_BYTES, Indexer
 from raftos.state.machine import Machine
 
 MIN_PAUSE_S = 5.0
@@ -44,7 +44,6 @@ class SearchIndexer:
         self._lock = asyncio.Lock()
         self._verify_at_s = 0.0
         self._is_needed = False
-        self._awaits_upgrade = machine.level < LOCAL_INDEX_SINCE
         self._updated_index = -1
         self._requested = asyncio.Event()
         self._cancelled = threading.Event()
@@ -67,10 +66,6 @@ class SearchIndexer:
 
     async def _update(self) -> float | None:
         """Update the index if that is due. Returns the pause, or None while no search has needed an index."""
-        if self._awaits_upgrade and not self._is_needed:
-            self._awaits_upgrade = False
-            if await asyncio.to_thread(self._has_large_replicated_index):
-                self._is_needed = True
         if not self._is_needed and not self._index.folder.exists():
             return None
         saved_index = self._machine.saved_index
@@ -83,12 +78,6 @@ class SearchIndexer:
             await asyncio.sleep(MIN_PAUSE_S)  # Searches would otherwise cause one failure after another.
         return min(max(MIN_PAUSE_S, REST_SHARE * worked_s), MAX_PAUSE_S)
 
-    def _has_large_replicated_index(self) -> bool:
-        with suppress(NotReady), closing(self._machine.reader()) as reader:
-            _, is_large = reader.at_once(has_large_replicated_index)
-            return is_large
-        return False
-
     async def erase(self) -> None:
         """Delete now what the index holds of removed messages. The next update fills the gaps."""
         if self._index.folder.exists():
@@ -99,7 +88,7 @@ class SearchIndexer:
     async def _run_step(self, step: Callable[[Indexer], None]) -> float:
         """Run a method of `Indexer` on a thread, and return the CPU time that it took."""
         async with self._lock:
-            if self._machine.level < LOCAL_INDEX_SINCE:
+            if self._machine.level < MIN_LEVEL:
                 return 0.0
             cancelled = threading.Event()
             self._cancelled = cancelled

@@ -15,6 +15,11 @@ from raftos.state.command import described
 from raftos.state.domains.services import PutService, ServiceName
 from raftos.state.domains.triggers import PutTrigger
 
+HIDDEN = "(hidden)"
+MANIFEST_FIELD = "manifest"
+DRIVER_FIELD = "plan"
+"""Names the manifest of a trigger's driver, which has the plan of its steps."""
+
 _EXAMPLE = {"type": "services.put", "name": "web", "spec": {"argv": ["/opt/web"]}}
 
 
@@ -27,7 +32,7 @@ class CompareDefinition(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
 
 
 class FieldChange(msgspec.Struct, frozen=True):
-    """Null means unset. Environment values appear as `(hidden)`."""
+    """Null means unset. Environment values appear as `(hidden)`, and `argv` omits a job's launcher."""
 
     field: str
     old: Any

@@ -1,4 +1,4 @@
-"""Validates the outcomes that agents report, before they enter the log."""
+"""Validates and classifies the outcomes that agents report, before they enter the log."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from raftos.common.limits import MAX_RESULT_BYTES
 from raftos.errors import UNDECODABLE
 from raftos.rpc.agents import Ended
 from raftos.state.domains.tasks import RESULT_DROPPED, Ending, task_of
+from raftos.state.domains.tasks.causes import classify
 
 MAX_DEPTH = 100
 MAX_REASON_CHARACTERS = 1_000
@@ -39,6 +40,7 @@ def ending_of(node: str, ended: Ended) -> Ending:
         result=result,
         usage=ended.usage,
         started=ended.started,
+        cause=classify(ended.exit_code, reason),
     )
 
 

@@ -42,7 +42,7 @@ class TaskLocation(msgspec.Struct, gc=False):
     """When its time limit will have ended it."""
     is_killed: bool = False
     """Whether it was cancelled by force."""
-    cause: Cause = Cause.UNKNOWN
+    cause: Cause = Cause.UNOBSERVED
     """Why the attempt has failed, once its node has reported that."""
 
 

@@ -56,7 +56,7 @@ class Retry(msgspec.Struct):
     def crashed_on(self) -> dict[str, int]:
         """Those of `failed_on` where the command failed within its limits, each with its task."""
         failures = self.first_ends.values()
-        return {failure.node: failure.task for failure in failures if failure.cause is Cause.CRASH}
+        return {failure.node: failure.task for failure in failures if failure.cause is Cause.EXIT}
 
     def add(self, attempt: int, failure: Failure) -> None:
         """Record one task's part in a failed attempt."""
@@ -89,7 +89,7 @@ class Retry(msgspec.Struct):
         return frozenset(
             failure.node
             for failure in self.first_ends.values()
-            if failure.cause is not Cause.LIMIT and failure.node not in queue.succeeded_on
+            if not failure.cause.is_limit and failure.node not in queue.succeeded_on
         )
 
     def _wait(self, closed: frozenset[str], wait_ms: int) -> NodeWait:

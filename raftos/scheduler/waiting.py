@@ -178,7 +178,7 @@ class Explanation:
                 rounded = round(position, 1 - len(position_text))  # To one significant digit.
                 position_text = f"about {rounded}"
             reason = f"{waits.CAPACITY}; its position in the queue is {position_text}{queue.avoidance}"
-            reservation = self._in_the_way(entry, reserved) or by_submission.get(queue.submission)
+            reservation = self._limiting_reservation(entry, reserved) or by_submission.get(queue.submission)
             if reservation:
                 reason += self._describe(reservation, queue)
             reason += cache.failures.describe_wait(queue, self._fleet, self._now_ms, self._ahead_ms)
@@ -187,29 +187,26 @@ class Explanation:
                 reason = ""
             yield queue, reason
 
-    def _in_the_way(self, entry: Entry, reserved: dict[str, Reservation]) -> Reservation | None:
-        """The reservation that sets the longest time limit with which the task or group would start now."""
-        nodes = self._cache.nodes
+    def _limiting_reservation(self, entry: Entry, reserved: dict[str, Reservation]) -> Reservation | None:
+        """Return the reservation that keeps a task or group from starting now; None if none does.
+
+        Work may use a reserved node if it ends before the reservation begins. So this takes the reserved
+        nodes that allow the longest time limits, until all its tasks fit. The last one taken sets the limit.
+        """
         queue = entry.queue
-        others = {
-            name: reservation
-            for name, reservation in reserved.items()
-            if reservation.submission != queue.submission
-        }
-        counts = {}
-        for name in others:
-            count = nodes[name].room.count(queue)
-            if count:
-                counts[name] = count
-        if not counts:
+        others = {name: each for name, each in reserved.items() if each.submission != queue.submission}
+        free_slots = {name: self._cache.nodes[name].room.count(queue) for name in others}
+        usable = [name for name, slots in free_slots.items() if slots]
+        if not usable:
             return None
-        lacking = entry.size
-        if lacking > 1:  # A part of a group may fit on nodes that are not reserved.
-            lacking -= sum(node.room.count(queue) for node in self._fleet.nodes if node.name not in others)
+        unplaced = entry.size
+        if unplaced > 1:  # A part of a group may fit on nodes that are not reserved.
+            unplaced -= sum(node.room.count(queue) for node in self._fleet.nodes if node.name not in others)
             self._budget.steps += self._fleet.obstacle_steps
-        for name in sorted(counts, key=lambda name: -others[name].backfill_ms(self._now_ms)):
-            lacking -= counts[name]
-            if lacking <= 0:
+        usable.sort(key=lambda name: -others[name].backfill_ms(self._now_ms))
+        for name in usable:
+            unplaced -= free_slots[name]
+            if unplaced <= 0:
                 return others[name]
         return None
 

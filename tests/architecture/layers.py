@@ -207,7 +207,6 @@ ADD_ON_EXCEPTIONS = {
     ("member/policy/interventions.py", "triggers"): "a change to another's trigger is audited with its owner",
     ("member/policy/tasks.py", "jobs"): "a task's output is copied to its owner's folder for jobs",
     ("member/policy/tasks.py", "sessions"): "a session is a task, and is listed by the same rule",
-    ("member/rotation/dependents.py", "jobs"): "the launcher always follows a rotation",
     ("member/rotation/output_keys.py", "secrets"): "these keys are wrapped and stored like the store keys",
     ("scheduler/environment.py", "secrets"): "secrets are decrypted only when an assignment is sent",
     ("scheduler/shares.py", "usage"): "a new leader derives fair shares from the recorded usage",

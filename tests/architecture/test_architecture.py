@@ -41,7 +41,8 @@ LONGEST_FUNCTION_LINES = 70
 
 # The allowed module names in a domain. A module may import only those listed before it.
 DOMAIN_FILES = (
-    "blocks", "spec", "conditions", "waits", "causes", "instance", "settings",
+    "blocks", "job_types", "job_commands", "spec", "conditions", "waits", "causes", "cause_rows",
+    "instance", "settings",
     "list_types", "attribute_types", "bucket_types", "chunk_types",
     "default_types", "event_types", "output_types", "reference_types", "restore_types",
     "bundle_types", "copy_types", "multipart_types", "grants", "limit_types", "policy_types", "purge_types",
@@ -52,7 +53,8 @@ DOMAIN_FILES = (
     "move_queries", "retention", "empty_folders", "seals", "edited_mentions",
     "unreachable", "purge_queue", "purge", "metering", "admission", "occupants", "restore_queries",
     "lifecycle", "repeats", "defaults", "backups", "status", "locks", "naming", "owners", "groups", "losses",
-    "former_names", "departed", "drains", "drivers", "parts", "notice_text", "notices", "references",
+    "former_names", "departed", "drains", "drivers", "parts", "failure_reports", "notice_text",
+    "notices", "references",
     "replication", "runs", "outputs", "apply", "attributes", "steps", "contracts",
     "drop", "apply_multipart", "apply_restores", "retry", "preemption", "eviction", "expiry",
     "batch_writer", "apply_bundles", "apply_copies", "apply_placement", "current",
@@ -322,6 +324,8 @@ def test_clients_load_only_type_definitions() -> None:
         "blocks",
         "bucket_types",
         "causes",
+        "job_commands",
+        "job_types",
         "conditions",
         "event_types",
         "instance",
@@ -592,3 +596,11 @@ def test_matching_by_text_is_recognized(source, is_found):
 def test_only_the_listed_files_match_errors_by_text():
     found = {short(file) for file in source_files() if any(map(reads_error_text, nodes_of(file)))}
     assert found == set(READ_BY_TEXT)
+
+
+def test_only_the_launcher_and_one_decoder_know_the_command_of_a_job():
+    pattern = re.compile(r"raftos-job\b|RAFTOS_JOB_CLI")
+    files = [*source_files(), *(ROOT / "raftos/api/web/page").rglob("*.js")]
+    found = {str(file.relative_to(ROOT)) for file in files if pattern.search(file.read_text())}
+    outside = {name for name in found if not name.startswith("raftos/launcher/")}
+    assert outside == {"raftos/state/domains/tasks/job_commands.py"}

@@ -9,8 +9,7 @@ import pytest
 from raftos.client.options.spec import build_spec
 from raftos.client.options.table import options_of, to_arguments
 from raftos.errors import InvalidInput
-from raftos.launcher.layout import JobCommand
-from raftos.state.domains.tasks import Spec
+from raftos.state.domains.tasks import Job, Spec, job_commands
 from tests.compat.releases import CURRENT, PREVIOUS, VARIABLES, build
 from tests.compat.upgraded_clusters import upgraded
 from tools import console
@@ -47,7 +46,7 @@ def values_of(option, known):
 def command_for(arguments):
     """Only a job has outputs to store."""
     return (
-        JobCommand(f"/.jobs/admin/staged/{'0' * 64}", ("true",)).argv
+        job_commands.encode(Job(f"/.jobs/admin/staged/{'0' * 64}"), ("true",))
         if "output_to" in arguments
         else ["true"]
     )

@@ -51,7 +51,6 @@ def test_changed_target_is_started_and_a_vanished_one_fails(member, tmp_path, ca
 
     target = tmp_path / "raftos"
     assert member.cli("backup", "create", str(tmp_path / "manual")).exit_code == 0
-    assert create("backup.requireExisting=true") == 3
     assert create() == 0
     shutil.rmtree(target)
     assert create() == 3

@@ -103,12 +103,6 @@ def test_member_runs_in_its_directory_with_its_inputs_and_secret_files(cluster, 
     assert printed(line) == "top input secret"
 
 
-def test_only_what_an_older_launcher_would_ignore_needs_the_new_one():
-    write(WORKSPACE)
-    labels = [labels_of("."), labels_of("lib"), labels_of(".", selection=Selection("web"))]
-    assert ["launcher_v6" in each for each in labels] == [True] * 3
-
-
 def uploaded(directory, **options):
     contents = Package(None, module="a", project=directory, **options).contents.values()
     return {each.name for each in contents if isinstance(each, Path)}

@@ -157,7 +157,8 @@ def print_service(
             [
                 f"{each.version}{'*' if each.version == service.version else ''}",
                 _age(each.created_ms),
-                (f"[{each.spec.image}] " if each.spec.image else "") + shlex.join(each.spec.argv),
+                (f"[{each.spec.image}] " if each.spec.image else "")
+                + shlex.join(each.command or each.spec.argv),
                 ", ".join(changed.get(each.version, ())) or None,
             ]
             for each in service.versions

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from raftos.errors import RaftosError
-from raftos.launcher.layout import NOT_KEPT, PROGRAM
+from raftos.launcher.layout import NOT_KEPT
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -25,5 +25,5 @@ def warn_if_undeclared(run: Invocation, client: Client, task: str) -> None:
 def warn_of_checkpoints(run: Invocation, client: Client, ended: list[TaskDetail]) -> None:
     """Check each job among these tasks. An array's first task stands for the others."""
     for task in ended:
-        if task.argv[:1] == (PROGRAM,):
+        if task.job:
             warn_if_undeclared(run, client, f"{task.id}.1" if task.states else task.id)

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 import time
 from collections.abc import Callable, Iterable, Sequence
-from functools import lru_cache
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from raftos.launcher.layout import BUSY_FILE, NOT_KEPT, OUTPUTS_MISSING, PATH_CHANGED
+from raftos.launcher.layout import BUSY_FILE, NOT_KEPT, PATH_CHANGED
 from raftos_cli.common.lists import BATCH, batches, print_rows
 from raftos_cli.common.output import Column
 from raftos_cli.common.sanitizer import one_line, sanitize_json
@@ -86,10 +84,13 @@ def _seconds(time_ms: int) -> str:
     return f"{time_ms / 1000:.1f} s"
 
 
-_OPTIONAL_COLUMNS = {
+_OPTIONAL_COLUMNS: dict[Column, Callable[[Task], str | None]] = {
     Column("TIME", number=True): _elapsed,
     Column("CPU", number=True): _cpu,
     Column("MEMORY", number=True): _memory,
+    Column("EACH FILE"): lambda task: task.each_file or None,
+    Column("OUTPUT TO"): lambda task: task.output_to or None,
+    Column("NOTIFY"): lambda task: task.notify or None,
     Column("ITEM", wraps=True): _item,
     Column("REASON", wraps=True): _reason,
 }
@@ -124,14 +125,8 @@ def _row(found: Task, now_ms: float) -> list[Any]:
         found.kind,
         found.name or None,
         found.owner or None,
-        without_launcher(found.command),
+        found.command,
     ]
-
-
-@lru_cache(16)  # The tasks of an array share their command.
-def without_launcher(command: str) -> str:
-    """Return a job's own command, without the launcher's prefix."""
-    return re.sub(r"^raftos-job '?/\.jobs/.*?/[0-9a-f]{64}'? ", "", command)
 
 
 def age_text(age_ms: float) -> str:
@@ -157,7 +152,8 @@ def description(
         "kind": found.kind,
         "owner": found.owner or None,
         "state": found.state,
-        "command": without_launcher(shlex.join(found.argv)),
+        "command": shlex.join(found.command),
+        "each file": (found.job and found.job.each_file) or None,
         "commit": found.commit or None,
         "item": found.item,
         "node": f"{found.node} (not responding; the task may be paused)" if is_node_down else found.node,
@@ -174,7 +170,6 @@ def description(
         "notify": _notify_text(found),
         "preemptible": "yes" if found.preemptible else "no",
         "checkpoint": checkpoint and _checkpoint_text(checkpoint),
-        "outputs": OUTPUTS_MISSING if checkpoint and checkpoint.outputs_discarded else None,
         "warning": PATH_CHANGED if checkpoint and checkpoint.path_changed else None,
         "not on": " ".join(found.exclude_nodes or ()) or None,
         "ports": " ".join(f"{name}={port}" for name, port in found.ports.items()) or None,

@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 import click
+import msgspec
 
+from raftos.errors import Denied, NotFound
 from raftos_cli.common.base import Group, Invocation, Parsed, Text, WholeNumber, parsers, pass_invocation
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.passthrough import Wrapping, words_of
@@ -74,10 +76,16 @@ def ls(run: Invocation) -> None:
 @name_argument
 @pass_invocation
 def show(run: Invocation, name: str) -> None:
-    """Show a trigger and its recent runs."""
+    """Show a trigger, what it runs, and its recent runs."""
     with run.client() as client:
         found = client.triggers.show(name)
-    run.output.record(found, name, lambda: display.print_trigger(found))
+        try:
+            steps = client.triggers.steps(name)
+        except (Denied, NotFound) as error:
+            run.output.warn(f"its steps are not shown: {error.message}")
+            steps = []
+    value = msgspec.to_builtins(found) | {"steps": steps}
+    run.output.record(value, name, lambda: display.print_trigger(found, steps))
 
 
 @trigger.command("logs", examples="raftos trigger logs report --failed")

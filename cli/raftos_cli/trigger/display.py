@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 
 from raftos_cli.common.output import Column, echo, print_table
 from raftos_cli.common.sanitizer import one_line
-from raftos_cli.task.display import without_launcher
 
 if TYPE_CHECKING:
+    from raftos.client.flows.plans import TriggerStep
     from raftos.state.domains.triggers import Trigger, TriggerDetail
 
 
@@ -33,7 +33,7 @@ def print_triggers(triggers: Sequence[Trigger]) -> None:
     print_table([*map(Column, ("NAME", "STATE", "WHEN", "NEXT", "LAST", "RESULT"))], rows)
 
 
-def print_trigger(trigger: TriggerDetail) -> None:
+def print_trigger(trigger: TriggerDetail, steps: Sequence[TriggerStep]) -> None:
     facts = {
         "name": trigger.name,
         "state": trigger.state,
@@ -44,7 +44,9 @@ def print_trigger(trigger: TriggerDetail) -> None:
         "succeeded": _time(trigger, trigger.succeeded_ms),
         "overlap": trigger.overlap,
         "catch-up": trigger.source.cron and trigger.source.catch_up,
-        "command": without_launcher(shlex.join(trigger.spec.argv)),
+        **_work_facts(trigger, steps),
+        "output to": trigger.spec.output_to,
+        "notify": trigger.spec.notify,
         "image": trigger.spec.image or "",
         "variables": ", ".join([*trigger.env, *trigger.spec.secrets]),
         "runs": f"{trigger.fired} submitted, {trigger.queued} queued, {trigger.skipped} skipped",
@@ -52,9 +54,43 @@ def print_trigger(trigger: TriggerDetail) -> None:
     for label, text in facts.items():
         if text:
             echo(f"{label:<10} {one_line(text)}")
+    if _is_flow(steps):
+        echo("")
+        _print_steps(steps)
     if trigger.runs:
         echo("")
         rows = [
             [run.task, _time(trigger, run.time_ms), run.cause, run.state, run.reason] for run in trigger.runs
         ]
         print_table([*map(Column, ("TASK", "DUE", "CAUSE", "STATE")), Column("REASON", wraps=True)], rows)
+
+
+def _is_flow(steps: Sequence[TriggerStep]) -> bool:
+    return any(step.name for step in steps)
+
+
+def _work_facts(trigger: TriggerDetail, steps: Sequence[TriggerStep]) -> dict[str, str | None]:
+    """Return what each run executes. The steps of a flow have a table of their own."""
+    if not steps or _is_flow(steps):
+        return {"command": shlex.join(trigger.command or trigger.spec.argv)}
+    [array] = steps
+    return {
+        "command": shlex.join(array.command),
+        "each file": array.each_file,
+        "inputs": " ".join(array.inputs),
+    }
+
+
+def _print_steps(steps: Sequence[TriggerStep]) -> None:
+    rows = [
+        [
+            step.name,
+            " ".join(step.after) or None,
+            shlex.join(step.command),
+            step.each_file,
+            " ".join(step.inputs) or None,
+            step.output_to,
+        ]
+        for step in steps
+    ]
+    print_table([*map(Column, ("STEP", "AFTER", "COMMAND", "EACH FILE", "INPUTS", "OUTPUT TO"))], rows)

@@ -6,7 +6,6 @@
 
 The cluster's keys record the last target and the last age, so they outlast a reinstall and need no Role.
 BACKUP_CLAIM names the claim that holds a directory target, because all claims are mounted at the same path.
-BACKUP_EXISTS says that TARGET must exist even if there is no record yet.
 The program uses only the standard library and the `raftos` command, so older images can run it.
 """
 
@@ -159,7 +158,7 @@ def create(target: str, *options: str) -> None:
     last = last_target()
     # The option comes only with a second attempt, because older images do not have it.
     code = run("backup", "create", target, *options)
-    must_exist = place == last if last else "BACKUP_EXISTS" in os.environ
+    must_exist = place == last
     if code == NOT_FOUND and must_exist:
         sys.stderr.write(
             f"This schedule has made backups in {place}. If they are lost, run "

@@ -8,7 +8,6 @@ from collections.abc import Iterator, Sequence
 
 from raftos.client.core import Core
 from raftos.client.files.trees import Item, batches
-from raftos.errors import NotEnabled
 from raftos.state.domains.files import MAX_BUNDLED, CopiedMany, Copy, CopyItem, CopyMany, Written
 
 FILES_IN_FLIGHT = 1_000
@@ -39,9 +38,6 @@ async def copy_files(core: Core, items: Sequence[CopyItem]) -> None:
 
 
 async def _copy_batch(core: Core, items: Sequence[CopyItem]) -> None:
-    try:
-        copied = (await core.command(CopyMany(tuple(items)), CopiedMany)).count
-    except NotEnabled:  # A rolling upgrade is in progress.
-        copied = 0
+    copied = (await core.command(CopyMany(tuple(items)), CopiedMany)).count
     # The rest is rejected or costly, so a second batch would stop early too.
     await asyncio.gather(*(core.command(Copy(item.path, item.to), Written) for item in items[copied:]))

@@ -9,10 +9,10 @@ from typing import Any
 import msgspec
 
 from raftos.client.flows.records import PASSED_PREFIX, PlannedStep, RunRecord, StepRecord
-from raftos.client.jobs.submission import with_group_secret
+from raftos.client.jobs.submission import typed, with_group_secret
 from raftos.client.tasks.template import compile_command
 from raftos.errors import Conflict, InvalidInput
-from raftos.launcher.layout import AFTER_VARIABLE, REUSED_VARIABLE, V2_LABEL
+from raftos.launcher.layout import AFTER_VARIABLE, REUSED_VARIABLE
 from raftos.state.domains.tasks.spec import check_argument_size
 
 
@@ -59,9 +59,7 @@ def step_arguments(
         del arguments["env"][AFTER_VARIABLE]
     if step.reused:
         arguments["env"][REUSED_VARIABLE] = step.reused
-    if any(each.reused for each in (step, *earlier)):
-        arguments["where"] = {**arguments["where"], V2_LABEL: "yes"}
     if items:
         arguments["items"] = items
     after = [each.task for each in earlier if each.task and each.task not in expired]
-    return {**arguments, "key": key, "after": after}
+    return typed({**arguments, "key": key, "after": after}, role="step", run=record.id, step=step.name)

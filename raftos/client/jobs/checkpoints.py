@@ -26,8 +26,7 @@ class StoredCheckpoint(msgspec.Struct):
     `spare_attempt` stored the previous checkpoint. `is_undeclared` says that the latest attempt has files in
     `$RAFTOS_CHECKPOINT` that are not kept, and `path_changed` that the checkpoint has resumed under another
     path than it was written under. With `auto_checkpoint`, `lost_attempts` ended without storing their last
-    state, and `busy_file` prevents the periodic copy. `outputs_discarded` says that a node of 0.11.0 or
-    earlier resumed the job without its outputs.
+    state, and `busy_file` prevents the periodic copy.
     """
 
     attempt: int | None = None
@@ -36,7 +35,6 @@ class StoredCheckpoint(msgspec.Struct):
     lost_attempts: list[int] = []
     spare_attempt: int | None = None
     busy_file: str | None = None
-    outputs_discarded: bool = False
     path_changed: bool = False
     is_undeclared: bool = False
 
@@ -65,7 +63,6 @@ async def find_checkpoint(files: AsyncFiles, root: str, task: TaskDetail) -> Sto
         found.lost_attempts = [each for each in range(min(folders), task.attempt + 1) if each not in complete]
     latest = max(folders)
     found.is_undeclared = layout.UNDECLARED_MARKER in folders[latest]
-    found.outputs_discarded = layout.MISSING_MARKER in folders[latest]
     in_use = (entries for attempt, entries in folders.items() if attempt in {task.attempt, found.attempt})
     found.path_changed = any(layout.MOVED_MARKER in entries for entries in in_use)
     if layout.BUSY_MARKER in folders[latest]:

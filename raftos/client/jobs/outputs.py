@@ -18,10 +18,8 @@ from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
 from raftos.launcher.layout import (
     CHECKPOINT_FOLDER,
     FAILED,
-    MISSING_MARKER,
     MODES_SUFFIX,
     MOVED_MARKER,
-    OUTPUTS_MISSING,
     PATH_CHANGED,
     Modes,
 )
@@ -149,7 +147,6 @@ async def download_outputs(
             target.chmod(mode | (mode & 0o444) >> 2)
         for name in empty:
             destinations.make_directory(name)
-    await _warn_of_marked(files, attempts, MISSING_MARKER, OUTPUTS_MISSING)
     await _warn_of_marked(files, attempts, MOVED_MARKER, PATH_CHANGED)
     if problems:
         message = first_messages([problem.message for problem in problems], SHOWN_PROBLEMS)

@@ -65,12 +65,11 @@ class StoredJob:
     """Reads the staged files of a submitted job. Raises InvalidInput, NotFound, Conflict."""
 
     def __init__(self, files: AsyncFiles, shown: TaskDetail) -> None:
-        command = layout.JobCommand.parse(shown.argv)
-        if command is None:
+        if shown.job is None:
             raise InvalidInput(f"task {shown.id} is not a job of `raftos run`")
         self._files = files
-        self._folder, _, self._sha256 = command.manifest.rpartition("/")
-        self.root = command.root
+        self._folder, _, self._sha256 = shown.job.manifest.rpartition("/")
+        self.root = shown.job.root
         self.shown = shown
 
     async def reused(self) -> Reused | None:
@@ -159,7 +158,6 @@ async def remainder(
     env = {layout.REUSED_VARIABLE: add_content(contents, [reused.get(key) for key in keys])}
     arguments = with_manifest(job.arguments, add_content(contents, {**job.manifest, "reused": sha256}), env)
     arguments = with_reused_jobs(arguments, reused.values())
-    arguments["where"] = {**arguments["where"], layout.V6_LABEL: "yes"}
     arguments |= {"items": left} if items else {"count": len(left)}
     return Remainder(arguments, contents, len(keys) - len(left), is_empty=False)
 

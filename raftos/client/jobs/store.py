@@ -100,6 +100,19 @@ class JobStore:
         return False
 
 
+class DryStore(JobStore):
+    """Collects the contents that would be uploaded."""
+
+    def __init__(self, core: Core, files: AsyncFiles) -> None:
+        super().__init__(core, files)
+        self.contents: dict[str, bytes | Path] = {}
+
+    async def upload(
+        self, folder: str, contents: Mapping[str, bytes | Path], progress: Progress | None = None
+    ) -> None:
+        self.contents.update(contents)
+
+
 def _is_recent(time_ms: int) -> bool:
     return abs(time.time() * 1000 - time_ms) < DAY_MS
 

@@ -116,8 +116,6 @@ def _is_excluded(name: str, excludes: Excludes) -> bool:
 
 
 def _version_of(path: str, found: files.Found | files.Opened) -> StoredFile:
-    if not found.version_id:
-        raise Conflict("stored inputs need feature level 13; finish the cluster's upgrade first")
     if is_link(found.headers, found.size_bytes):
         raise InvalidInput(f"the input {path!r} is a symbolic link; name its target, or use --exclude")
     mode = files.Attributes.from_headers(found.headers).mode or 0

@@ -14,6 +14,7 @@ import os
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Unpack
 
 import msgspec
@@ -28,6 +29,7 @@ from raftos.client.import_lock import IMPORT_LOCK
 from raftos.client.outages import Wait
 from raftos.client.services.definition import ServiceOptions, definition_of, parse_check, with_options
 from raftos.client.services.identity import TlsIdentity, instance_identity, renewed
+from raftos.client.typed_jobs import send_typed
 from raftos.client.volumes import warn_of_namesakes
 from raftos.common.textinput import warn
 from raftos.errors import InvalidInput, NotFound, RaftosError, Unavailable
@@ -87,7 +89,7 @@ class AsyncServices:
         base = definition_of(service)
         if service.current and service.current.image_digest and options.get("image") == base.spec.image:
             base = msgspec.structs.replace(base, pull=True)
-        return await self._put(base, *await carry_over(AsyncFiles(self._core), base.spec.argv, argv, options))
+        return await self._put(base, *await carry_over(AsyncFiles(self._core), base.spec, argv, options))
 
     async def apply(
         self,
@@ -126,7 +128,7 @@ class AsyncServices:
     async def _put(self, base: PutService, argv: Sequence[str], options: ServiceOptions) -> ServiceChange:
         """Apply the options to a definition, upload its script, and store it."""
         command = await staged(self._core, with_options(base, argv, options), argv, options)
-        change = await self._core.command(command, ServiceChange)
+        change = await send_typed(partial(self._core.command, decode=ServiceChange), command)
         if command.volumes:
             await warn_of_namesakes(self._core, change.revision)
         return change

@@ -23,7 +23,7 @@ from raftos.state.domains.services import (
     ServiceSettings,
     TlsOptions,
 )
-from raftos.state.domains.tasks import Spec
+from raftos.state.domains.tasks import Spec, job_of
 
 
 class ServiceOptions(TaskOptions, ScriptOptions, total=False):
@@ -143,11 +143,12 @@ def _among(given: Mapping[str, Any], *names: str) -> dict[str, Any]:
 
 def _without_launcher(spec: Spec) -> Spec:
     """Return the spec without what staging a script added to it."""
-    if not layout.JobCommand.parse(spec.argv):
+    if job_of(spec) is None:
         return spec
-    added = {layout.LAUNCHER_LABEL, *layout.EARLIER_LABELS, layout.V6_LABEL, layout.UV_LABEL}
+    added = {layout.LAUNCHER_LABEL, *layout.IMPLIED_LABELS, layout.UV_LABEL}
     return replace(
         spec,
+        job=None,
         cwd=None if spec.cwd == layout.CONTAINER_INPUTS else spec.cwd,
         where={name: value for name, value in spec.where.items() if name not in added},
     )

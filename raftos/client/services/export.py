@@ -9,9 +9,8 @@ import tomli_w
 
 from raftos.client.options.table import options_of
 from raftos.errors import InvalidInput
-from raftos.launcher.layout import JobCommand
 from raftos.state.domains.services import HealthCheck, ServiceDetail, ServiceSettings, ServiceVersion
-from raftos.state.domains.tasks import CORE, Spec
+from raftos.state.domains.tasks import CORE, Spec, job_of
 
 _UNITS = {
     "ms": {"h": 3_600_000, "m": 60_000, "s": 1_000, "ms": 1},
@@ -35,7 +34,7 @@ def to_toml(service: ServiceDetail) -> str:
             else:
                 table[field.replace("_", "-")] = value
     text = tomli_w.dumps({"service": {service.name: table}})
-    if JobCommand.parse(version.spec.argv):
+    if job_of(version.spec):
         text = f"# The command refers to files that were uploaded to this cluster.\n{text}"
     if service.state in {"stopping", "stopped"} and service.settings.replicas:
         text = f"# The service is stopped, and applying this starts it.\n{text}"

@@ -12,20 +12,23 @@ from raftos.client.files import AsyncFiles
 from raftos.client.services.definition import ServiceOptions
 from raftos.errors import InvalidInput, NotFound
 from raftos.launcher import layout
+from raftos.state.domains.tasks import Spec, job_of
+from raftos.state.domains.tasks.job_commands import program_in
 from raftos.state.limits import shown
 
 
 async def carry_over(
-    files: AsyncFiles, current: Sequence[str], argv: Sequence[str], options: ServiceOptions
+    files: AsyncFiles, current: Spec, argv: Sequence[str], options: ServiceOptions
 ) -> tuple[Sequence[str], ServiceOptions]:
-    """Complete an update of the command `current`. Raises InvalidInput if it omits the inputs."""
+    """Complete an update of the spec `current`. Raises InvalidInput if it omits the inputs."""
     script = options.get("script")
-    job = layout.JobCommand.parse(current)
+    job = job_of(current)
     if not (script or argv or options.get("module")) or job is None:
         return argv, options
-    program = next((word for word in job.program if word.startswith("./")), "")
+    command = program_in(current.argv)
+    program = next((word for word in command if word.startswith("./")), "")
     if script and not argv and program and Path(script).name == Path(program).name:
-        argv = current[current.index(program) + 1 :]
+        argv = command[command.index(program) + 1 :]
     try:
         manifest = msgspec.json.decode(await files.cat(job.manifest), type=layout.Manifest)
     except (NotFound, msgspec.DecodeError):  # The update repairs a service whose files were lost.

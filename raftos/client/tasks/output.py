@@ -19,7 +19,6 @@ from raftos.client.core import Core
 from raftos.client.outages import current_wait
 from raftos.common.backoff import backoff
 from raftos.errors import NodeDown, NotFound, Unavailable
-from raftos.launcher.layout import JobCommand
 from raftos.rpc.machines import LOGS, MAX_WAIT_MS, PAGE_BYTES, Logs, Piece, ReadLogs
 from raftos.state.domains.tasks.types import TaskDetail
 
@@ -190,11 +189,7 @@ class OutputReader:
 
 def _is_silent_job(task: TaskDetail) -> bool:
     """Whether a job printed nothing. The stored records of other tasks may have no count of their output."""
-    return (
-        JobCommand.parse(task.argv) is not None
-        and task.state == "succeeded"
-        and not (task.usage and task.usage.output_bytes)
-    )
+    return task.job is not None and task.state == "succeeded" and not (task.usage and task.usage.output_bytes)
 
 
 def _may_be_full(page: Logs) -> bool:

@@ -10,6 +10,7 @@ import msgspec
 from msgspec.structs import asdict
 
 from raftos.errors import BY_CODE
+from raftos.launcher.layout import IMPLIED_LABELS
 from raftos.member.auth.ownership import origin_of
 from raftos.member.member import Member
 from raftos.rpc import definitions as rpc
@@ -18,15 +19,15 @@ from raftos.state.command import Rejected
 from raftos.state.domains.services import PutService, Rollout, ServiceDetail, ServiceSettings, ShowService
 from raftos.state.domains.services import apply as services
 from raftos.state.domains.services import records as service_records
-from raftos.state.domains.tasks import Spec
+from raftos.state.domains.tasks import Spec, job_of
 from raftos.state.domains.tasks.admission import Admission
+from raftos.state.domains.tasks.job_commands import program_in
 from raftos.state.domains.triggers import PutTrigger, TriggerSource
 from raftos.state.domains.triggers import apply as triggers
 from raftos.state.domains.triggers import records as trigger_records
 from raftos.state.tally import enabled_level
 
 Value = TypeVar("Value")
-HIDDEN = "(hidden)"
 _BLANK = service_records.Template(Spec(()))
 
 
@@ -131,6 +132,8 @@ def _fields(value: Any, path: str = "") -> dict[str, Any]:
         return {path: value}
     prefix = "" if path in {"", "spec", "source"} else f"{path}."
     children = value if isinstance(value, dict) else asdict(value)
+    if isinstance(value, Spec):
+        children = _as_defined(value)
     if isinstance(value, service_records.Template):  # Its `image` must not replace that of its spec.
         children = asdict(value.definition) | {"image": {"digest": value.image and value.image.manifest}}
     return {
@@ -138,12 +141,25 @@ def _fields(value: Any, path: str = "") -> dict[str, Any]:
     }
 
 
+def _as_defined(spec: Spec) -> dict[str, Any]:
+    """Return a spec's fields as its user knows them, and alike in whichever version it was stored."""
+    fields = asdict(spec)
+    del fields["job"]
+    job = job_of(spec)
+    if job is None:
+        return fields
+    fields["where"] = {name: value for name, value in spec.where.items() if name not in IMPLIED_LABELS}
+    if job.role == "trigger_driver":
+        return fields | {"argv": (), rpc.DRIVER_FIELD: job.manifest}
+    return fields | {"argv": program_in(spec.argv), rpc.MANIFEST_FIELD: job.manifest}
+
+
 def _changes(old: tuple[Any, ...], new: tuple[Any, ...], *, is_new: bool) -> list[rpc.FieldChange]:
     """List the fields that differ. For a new object, `old` has the defaults, which are left out."""
     before, after = ({k: v for part in parts for k, v in _fields(part).items()} for parts in (old, new))
 
     def shown(fields: dict[str, Any], name: str) -> Any:
-        return HIDDEN if name.startswith("env.") and name in fields else fields.get(name)
+        return rpc.HIDDEN if name.startswith("env.") and name in fields else fields.get(name)
 
     return [
         rpc.FieldChange(name, None if is_new else shown(before, name), shown(after, name))

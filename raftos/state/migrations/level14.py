@@ -10,4 +10,10 @@ ACTIONS: tuple[str | Callable[[sqlite3.Connection], None], ...] = (
     "CREATE TABLE former_nodes (name TEXT PRIMARY KEY, removed_ms INTEGER NOT NULL) STRICT, WITHOUT ROWID",
     "CREATE INDEX former_nodes_age ON former_nodes (removed_ms)",
     "ALTER TABLE chat_markers ADD COLUMN edited TEXT",
+    "ALTER TABLE tasks ADD COLUMN cause TEXT",
+    "ALTER TABLE task_attempts ADD COLUMN cause TEXT",
+    """CREATE TABLE task_notices (
+    id INTEGER PRIMARY KEY,
+    notice BLOB NOT NULL
+) STRICT""",
 )

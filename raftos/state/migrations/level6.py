@@ -1,4 +1,4 @@
-"""The schema changes of feature level 6. They only add to format 13, so that 0.4.0 can still make backups.
+"""The schema changes of feature level 6.
 
 The `backup_*` views are all that a client needs to back up a state of any format. A later step that changes
 their tables must redefine them with the same columns.

@@ -1,4 +1,4 @@
-"""The schema changes of feature level 8. They only add to format 13, so that 0.4.0 can still make backups."""
+"""The schema changes of feature level 8."""
 
 ACTIONS = (
     "ALTER TABLE tokens ADD COLUMN ttl_ms INTEGER",

@@ -30,7 +30,6 @@ def test_checkpoint_is_that_of_the_last_call(node, access):
     done = json.loads(ran.stdout)
     assert ran.exit_code == 0, ran.stdout
     assert done["result"] == 1, ran.stdout
-    assert done["where"]["launcher_v6"] == "yes", ran.stdout
     with node.client() as client:
         folder = f"{client.jobs.folder(done['id'])}/{done['id']}/1/checkpoint"
         assert client.files.status(folder).keep_ms == 0

@@ -230,7 +230,6 @@ def test_trigger_finds_the_files_of_each_run(ann, cli, home):
     ).changes
     failed = fire()
     assert failed.state == "failed"
-    assert failed.where["launcher_v6"] == "yes"
     store(ann, home, {"b": "bad again"})
     ann.tasks.retry(failed.id)  # Another attempt continues the same run, with the same versions.
     assert ann.tasks.wait(failed.id).attempt == 2
@@ -273,6 +272,36 @@ def test_reuse_of_a_flow_does_not_hide_a_clash(ann, home):
         run = ann.flows.submit("flow.toml", reuse=run).id
         assert "both wrote" in ann.flows.wait(run).steps[0].reason
     assert ann.files.status(f"{home}/out/same").version == 1
+
+
+def test_batch_is_shown_as_it_was_defined(ann, cli, home):
+    def changes(*args, **options):
+        given = {"script": "job.sh", "each_file": f"{home}/*.png", "output_to": f"{home}-out"} | options
+        difference = ann.triggers.apply(
+            "thumbs", args or ["{}", "200"], cron="@yearly", dry_run=True, **given
+        )
+        return {each.field: (each.old, each.new) for each in difference.changes}
+
+    store(ann, home, {"a.png": "a"})
+    write({"job.sh": "cp $1 $RAFTOS_OUTPUT"})
+    options = ("--script", "job.sh", "--each-file", f"{home}/*.png", "--output-to", f"{home}-out")
+    assert cli("trigger", "add", "thumbs", "--cron", "@yearly", *options, "--", "{}", "200").exit_code == 0
+    run = ann.tasks.wait(ann.triggers.fire("thumbs").id).id
+    for command in (("trigger", "show", "thumbs"), ("task", "show", run), ("task", "ls", run)):
+        shown = cli(*command).stdout
+        assert "./job.sh '{}' 200" in shown
+        assert f"{home}/*.png" in shown
+        assert f"{home}-out" in shown
+        assert "run-scheduled" not in shown
+
+    assert changes() == {}
+    assert changes(each_file=f"{home}/*.jpg") == {"each_file": (f"{home}/*.png", f"{home}/*.jpg")}
+    assert changes(output_to=f"{home}-new") == {"output_to": (f"{home}-out", f"{home}-new")}
+    assert [*changes("{}", "400")] == ["argv"]
+    assert [*changes(cpu=2)] == ["needs"]
+    write({"job.sh": "true"})
+    assert [*changes()] == ["files.job.sh"]
+    ann.triggers.remove("thumbs")
 
 
 def test_trigger_passes_variables_without_staging_their_values(ann, home, tmp_path):

@@ -9,7 +9,7 @@ from raftos.client.jobs.package import Package
 from raftos.client.options.spec import ScriptOptions
 from raftos.client.options.table import JOB_OPTIONS
 from raftos.errors import InvalidInput
-from raftos.launcher.layout import JobCommand
+from raftos.state.domains.tasks import defined_command
 from raftos.state.domains.tasks.spec import Spec
 from tests.trees import write
 
@@ -45,8 +45,7 @@ def test_option_that_cannot_work_is_rejected(options, base, cause):
         Package.with_options(None, ["true"], options).spec(FOLDER, base)
 
 
-def test_command_is_parsed_only_if_it_names_a_manifest():
-    argv = Package(None, ["echo", "a"]).spec(FOLDER, Spec(())).argv
-    job = JobCommand.parse(argv)
-    assert (job.root, job.program, job.argv) == ("/.jobs/a", ("echo", "a"), argv)
-    assert not any(map(JobCommand.parse, [(), argv[:1], argv[1:], ("raftos-job", "own")]))
+def test_spec_names_its_job():
+    spec = Package(None, ["echo", "a"]).spec(FOLDER, Spec(()))
+    assert spec.job.root == "/.jobs/a"
+    assert defined_command(spec.job, spec.argv) == ("echo", "a")

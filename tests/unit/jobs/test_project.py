@@ -128,23 +128,6 @@ def test_record_cannot_choose_a_drivers_variables():
         assert has_steps(record, manifest) == is_valid
 
 
-def test_job_that_may_use_checkpoints_waits_for_a_launcher_that_does_not_guess():
-    write({"a.sh": "", "b.sh": "ls $RAFTOS_CHECKPOINT"})
-    packages = [
-        Package("a.sh"),
-        Package("b.sh"),
-        Package("a.sh", ["raftos-checkpoint"]),
-        Package("a.sh", inputs=["b.sh"]),
-        Package("a.sh", project="."),
-        Package(None, module="train"),
-        Package.with_options("a.sh", [], {"auto_checkpoint": True}),
-    ]
-    plain, *others = ({*each.spec("/.jobs/a/staged", Spec(())).where} for each in packages)
-    assert plain == {"launcher"}
-    assert others == [{"launcher", "launcher_v6"}] * 6
-    assert {*manifest_of(packages[0])} == {"files", "shards", "environment", "python", "keep_logs"}
-
-
 def test_inputs_draw_warnings_and_can_be_excluded(caplog):
     write({"job.py": "", ".git/HEAD": "", ".env": "", "requirements.txt": "six", "env/a": ""})
     Package("job.py", inputs=["."], exclude=[".git", ".env"])

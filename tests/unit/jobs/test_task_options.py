@@ -31,12 +31,21 @@ def test_sdk_declares_every_option(kind):
 def test_jobs_declare_the_options_that_they_pass_on():
     passed = {*DECLARED["task"], *inspect.signature(AsyncJobs.submit).parameters}
     passed |= {each.argument for each in JOB_OPTIONS}
-    assert RunOptions.__annotations__.keys() == passed - {"self", "argv", "cwd", "script", "args", "options"}
+    assert RunOptions.__annotations__.keys() == passed - {
+        "self",
+        "argv",
+        "cwd",
+        "job",
+        "script",
+        "args",
+        "options",
+    }
 
 
 def test_every_spec_field_has_an_option():
     assert {option.field for option in OPTIONS} - {None} == {*Spec.__struct_fields__} - {
         "argv",
+        "job",
         "keep_logs",  # Jobs, services, triggers and steps have it in their manifest.
         "large_output",
         "launcher_token",

@@ -46,6 +46,7 @@ MODELS = [
             "Preempt": "the model's tasks are not preemptible; the system simulation draws such tasks",
             "Evict": "the model's nodes are never drained; it only preempts and cancels",
             "Notify": "the model's tasks have no room to notify",
+            "PostNotice": "the model's tasks have no room to notify",
             "Archive": "the model's tasks have no keys or names",
             "Trim": "it deletes the tasks whose attempts the model checks",
         },

@@ -8,12 +8,12 @@ from msgspec.structs import replace
 from raftos.launcher import layout
 from raftos.levels import SAME_REQUEST_SINCE
 from raftos.state.domains.access import Origin, PutUser
-from raftos.state.domains.tasks import Show, Spec, Submit
+from raftos.state.domains.tasks import Job, Show, Spec, Submit, job_commands
 from tests.unit.enabling import enabled
 from tests.unit.state.feeder import Feeder
 from tests.unit.state.task_steps import rejection_code
 
-JOB = layout.JobCommand(f"{layout.user_folder('ann')}/staged/{'0' * 64}", ("report",)).argv
+JOB = job_commands.encode(Job(f"{layout.user_folder('ann')}/staged/{'0' * 64}"), ("report",))
 MONDAY = Spec(JOB, env={"DAY": "mon"}, secrets={"KEY": "a"})
 
 

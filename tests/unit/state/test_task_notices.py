@@ -3,14 +3,15 @@
 import pytest
 from msgspec.structs import replace
 
-from raftos.client.flows.drivers import _COMMAND as DRIVER_COMMAND
-from raftos.client.flows.drivers import EMPTY_JOB_SHA256
-from raftos.client.flows.scheduled import _COMMAND as SCHEDULED_COMMAND
 from raftos.levels import FAILURE_NOTICES_SINCE
 from raftos.state.domains import chat
 from raftos.state.domains.access import Origin, PutUser, SetPolicy
 from raftos.state.domains.tasks import Cancel, Ending, Finish, Retry, Show, Spec, Submit, task_of
-from raftos.state.domains.tasks.notices import QUIET_MS, Notify
+from raftos.state.domains.tasks.causes import Cause
+from raftos.state.domains.tasks.job_commands import _DRIVE_FLOW as DRIVER_COMMAND
+from raftos.state.domains.tasks.job_commands import DRIVE_TRIGGER as SCHEDULED_COMMAND
+from raftos.state.domains.tasks.job_commands import EMPTY_MANIFEST_SHA256
+from raftos.state.domains.tasks.notices import QUIET_MS, Notify, PostNotice, due
 from raftos.state.domains.tasks.spec import agent_spec
 from raftos.state.domains.triggers import FireTrigger, PutTrigger, ShowTrigger, TriggerSource
 from raftos.state.domains.triggers.steps import Review
@@ -192,7 +193,7 @@ def test_flow_posts_once_for_all_steps_and_again_after_a_retry(cluster):
 def test_flow_is_not_over_while_its_driver_waits(cluster):
     failing = step(cluster, "other")
     source = step(cluster, "split")
-    argv = ("raftos-job", f"/.jobs/dev/staged/{EMPTY_JOB_SHA256}", *DRIVER_COMMAND, FLOW)
+    argv = ("raftos-job", f"/.jobs/dev/staged/{EMPTY_MANIFEST_SHA256}", *DRIVER_COMMAND, FLOW)
     driver = submit(cluster, Spec(argv), after=(source,))
     end(cluster, failing, 1)
     end(cluster, source, 0)
@@ -286,3 +287,21 @@ def test_previous_level_lacks_the_option_and_still_runs_flows(feeders):
     cluster.ok(Retry(first))
     assert is_failing(cluster)
     assert messages(cluster) == []
+
+
+def test_cause_is_the_leaders_and_not_the_text(cluster):
+    task = submit(cluster)
+    assigned(cluster, task, start=True)
+    cluster.ok(Finish((Ending("n1", task_of(task), 1, 137, "any other words", cause=Cause.MEMORY),)))
+    assert "it ran out of memory" in messages(cluster)[0]
+
+
+def test_leader_words_the_notice_and_posts_it_once(cluster):
+    task = submit(cluster)
+    end(cluster, task, 1)
+    cluster.ok(Notify(int(task)))
+    assert cluster.ask(Show(task)).notice == "due"
+    _, [command] = cluster.machine.local_reader().at_once(lambda db: due(db, cluster.now_ms))
+    cluster.do(PostNotice(command.id, command.revision, "other words"), command)
+    assert messages(cluster) == ["other words"]
+    assert cluster.ask(Show(task)).notice == "posted"

@@ -7,14 +7,24 @@ import pytest
 from raftos.errors import NotFound
 from raftos.launcher import layout
 from raftos.state.domains import files, tasks
-from raftos.state.domains.tasks import Cancel, Ending, Finish, Spec, Submit, outputs, task_of
+from raftos.state.domains.tasks import (
+    Cancel,
+    Ending,
+    Finish,
+    Job,
+    Spec,
+    Submit,
+    job_commands,
+    outputs,
+    task_of,
+)
 from raftos.state.domains.tasks.spec import REUSED_JOBS_VARIABLE
 from tests.unit.enabling import enabled
 from tests.unit.state.files import put, put_many
 from tests.unit.state.task_steps import assigned, rejection_code
 
 ROOT = layout.user_folder("ann")
-ARGV = layout.JobCommand(f"{ROOT}/staged/{'0' * 64}", ("sh",)).argv
+ARGV = job_commands.encode(Job(f"{ROOT}/staged/{'0' * 64}"), ("sh",))
 
 
 @pytest.fixture

@@ -1,12 +1,13 @@
 """Tasks follow the current rights of their principal, and groups restart as a whole."""
 
 import pytest
+from msgspec.structs import replace
 
-from raftos.client.flows.drivers import _COMMAND as DRIVER_COMMAND
-from raftos.client.flows.drivers import EMPTY_JOB_SHA256
 from raftos.levels import TOKEN_NAMES_SINCE
 from raftos.state.domains.access import CreateToken, Expire, Origin, PutUser, RemoveUser, RevokeToken
-from raftos.state.domains.tasks import Assign, Assignment, Cancel, Retry, Show, Spec, Submit, task_of
+from raftos.state.domains.tasks import Assign, Assignment, Cancel, Job, Retry, Show, Spec, Submit, task_of
+from raftos.state.domains.tasks.job_commands import _DRIVE_FLOW as DRIVER_COMMAND
+from raftos.state.domains.tasks.job_commands import EMPTY_MANIFEST_SHA256
 from raftos.state.domains.tasks.queries import work_of
 from tests.unit.enabling import enabled
 from tests.unit.state.task_steps import TRUE, assigned, finish, rejection_code, settle
@@ -104,7 +105,10 @@ def test_cancel_during_a_restart_ends_the_group(cluster, suffix):
 
 
 RUN = "0123456789abcdef"
-DRIVER = Spec(("raftos-job", f"/.jobs/dev/staged/{EMPTY_JOB_SHA256}", *DRIVER_COMMAND, RUN), access="user")
+DRIVER = Spec(
+    ("raftos-job", f"/.jobs/dev/staged/{EMPTY_MANIFEST_SHA256}", *DRIVER_COMMAND, RUN), access="user"
+)
+TYPED_DRIVER = replace(DRIVER, job=Job(DRIVER.argv[1], "flow_driver", run=RUN))
 JWT = Origin("user:dev", "user", "jwt")
 
 
@@ -112,6 +116,8 @@ JWT = Origin("user:dev", "user", "jwt")
     ("first", "driver", "spec", "key", "inherits"),
     [
         (USER, USER, DRIVER, f"flow/{RUN}", True),
+        (USER, USER, TYPED_DRIVER, f"flow/{RUN}", True),
+        (USER, USER, replace(TYPED_DRIVER, env={"RAFTOS_JOB_CLI": "evil"}), f"flow/{RUN}", False),
         (USER, USER, DRIVER, f"flow/{RUN[::-1]}", False),
         (USER, USER, Spec((*DRIVER.argv[:4], "evil", *DRIVER.argv[5:])), f"flow/{RUN}", False),
         (USER, USER, Spec(DRIVER.argv, env={"RAFTOS_JOB_CLI": "evil"}), f"flow/{RUN}", False),

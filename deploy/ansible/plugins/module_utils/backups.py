@@ -70,8 +70,6 @@ def back_up(target: str, environment: Environment, *, is_new: bool, is_plaintext
 
 
 def _create_options(*, is_new: bool, is_plaintext: bool) -> list[str]:
-    if "--new-target" not in call("backup", "create", "--help").stdout:  # After a rollback to 0.11.0.
-        return [] if is_new else ["--require-existing"]
     options = []
     if is_new:
         options.append("--new-target")

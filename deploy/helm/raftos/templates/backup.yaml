@@ -12,9 +12,6 @@ env:
   - name: BACKUP_CLAIM
     value: {{ quote . }}
   {{- end }}
-  {{- if $backup.requireExisting }}
-  - {name: BACKUP_EXISTS, value: "true"}
-  {{- end }}
   {{- with $backup.extraEnv }}
   {{- toYaml . | nindent 2 }}
   {{- end }}

@@ -68,8 +68,8 @@ export const shell = (program, operand) => `${program} ${operand.startsWith("-")
 /** A task's command in shell syntax. */
 export const typed = (argv) => (argv.length === 3 && argv[0] === "sh" && argv[1] === "-c" ? argv[2] : argv.map(quoted).join(" "));
 
-/** A listed command without the job launcher and the shell around it. */
-export const ownCommand = (text) => text.replace(/^raftos-job '?\/\.jobs\/.*?\/[0-9a-f]{64}'? /, "").replace(/^sh -c '([^']*)'$/, "$1");
+/** A listed command without the shell around it. */
+export const ownCommand = (text) => text.replace(/^sh -c '([^']*)'$/, "$1");
 
 /** Let the browser save a Blob. A link cannot send the page's half of the login, so downloads go through this. */
 export function saveFile(content, name) {

@@ -113,20 +113,6 @@ export function query(name, fields = {}) {
 }
 export const command = (name, body) => ask(`/v1/${name}`, { body, wait_ms: 15_000 });
 
-/**
- * Sends a command that is rejected unless `condition` holds. During a rolling upgrade, the cluster does not know
- * the condition yet, so `isUnchanged()` checks it just before the command.
- */
-export async function commandIf(name, body, condition, isUnchanged) {
-  try {
-    return await command(name, { ...body, ...condition });
-  } catch (error) {
-    if (error.code !== "not_enabled") throw error;
-  }
-  if (!(await isUnchanged())) throw new Error("it was changed meanwhile, so nothing was saved");
-  return command(name, body);
-}
-
 /** A query's result. It is renewed after each event of `topic`, and when `version` changes. The topic "poll" occurs every few seconds. */
 export function useAnswer(name, fields, topic, version) {
   const [found, setFound] = useState({});
@@ -405,20 +391,10 @@ addEventListener("input", ({ target }) => {
   if (target.form && ["text", "textarea"].includes(target.type)) editedFields.add(target);
 });
 
-/** Pages of an earlier feature level would take the kept values for a part of the login code. */
-const KEPT_SINCE = 13;
-
-/** The result of `exportKept`, or null if the member at `endpoint` cannot take over the values. */
-function keptFor(endpoint) {
-  const values = exportKept();
-  const { level } = status.value.nodes.find((node) => node.endpoint === endpoint) ?? {};
-  return values && level && level < KEPT_SINCE ? null : values;
-}
-
 /** Asks once before unsaved input is discarded. A form whose input is stored has `data-saved="true"`. */
-function mayLeave(endpoint, problem) {
+function mayLeave(problem) {
   const isUnsaved = (field) => field.isConnected && (field.form.dataset.saved ?? String(!field.value)) === "false";
-  if (keptFor(endpoint) !== null && !hasUnsavedWork() && ![...editedFields].some(isUnsaved)) return true;
+  if (exportKept() !== null && !hasUnsavedWork() && ![...editedFields].some(isUnsaved)) return true;
   staysForInput ||= !confirm(`${via.value} ${problem}. Continue on another member and discard your unsaved input?`);
   if (staysForInput) trouble.value = `${via.value} ${problem}. Copy your unsaved input, then open another page to continue`;
   return !staysForInput;
@@ -431,10 +407,10 @@ function otherEndpoints() {
 }
 
 function moveTo(endpoint, problem) {
-  if (!mayLeave(endpoint, problem)) return;
+  if (!mayLeave(problem)) return;
   allowLeaving();
   document.body.inert = true; // Later input would not reach the next member.
-  const values = keptFor(endpoint);
+  const values = exportKept();
   if (values !== null) addEventListener("pagehide", leaveKept);
   location.replace(`${endpoint}/?${new URLSearchParams({ resume: identityOf(me.value) })}#enter=${code ?? "none"}${values ? `&kept=${values}` : ""}${location.hash.replace(/^#/, "")}`);
 }

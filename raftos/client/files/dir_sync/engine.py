@@ -526,24 +526,34 @@ class Sync:
             work.source.nodes[name] = msgspec.structs.replace(entry, attributes=attributes)
 
     async def _set_attributes(self, plan: Plan, work: Work) -> None:
-        """Set the attributes that differ, and those of the folders that the changes have touched."""
+        """Give the destination the source's modes and times, and record the modes."""
         copy = self._copy_for(work)
-        nodes = work.source.nodes
-        touched = {*work.update, *copy.done, *parents_of([*work.send, *work.delete])}
-        present = {*plan.same, *self._upload.done, *self._download.done}
-        folders = [name for name in sorted(touched & present) if name in nodes and nodes[name].is_folder]
-        if work.side == "stored":
-            folders = [name for name in folders if name in work.update or name in copy.done]
-        files = [name for name in work.update if not nodes[name].is_folder]
+        source = work.source.nodes
+        files = [name for name in work.update if not source[name].is_folder]
+        folders = self._folders_to_set(plan, work)
         await copy.set_attributes(files, folders)
         if self.errors:
-            return
+            return  # It is unknown which were set, so the next sync must compare them again.
         compared = self._compared
         for name in files:
-            copy.done[name] = Seen(compared.local[name], compared.stored[name], nodes[name].attributes.mode)
+            copy.done[name] = Seen(compared.local[name], compared.stored[name], source[name].attributes.mode)
         for name in folders:
-            if name in copy.done or nodes[name].attributes.mode is not None:
-                copy.done[name] = Seen(FOLDER, FOLDER, nodes[name].attributes.mode)
+            mode = source[name].attributes.mode
+            if name in copy.done or mode is not None:
+                copy.done[name] = Seen(FOLDER, FOLDER, mode)
+
+    def _folders_to_set(self, plan: Plan, work: Work) -> list[str]:
+        """Return the source's folders that exist in the destination, and need their attributes set there."""
+        source = work.source.nodes
+        new_or_different = {*work.update, *self._copy_for(work).done}
+        outdated = new_or_different
+        if work.side != "stored":
+            # Adding or deleting an entry changes the time of a local directory.
+            outdated = new_or_different | {*parents_of([*work.send, *work.delete])}
+        on_both_sides = {*plan.same, *self._upload.done, *self._download.done}
+        return [
+            name for name in sorted(outdated & on_both_sides) if name in source and source[name].is_folder
+        ]
 
 
 def _conflict_copy(name: str) -> ConflictCopy:

@@ -75,8 +75,8 @@ class Synced(msgspec.Struct, frozen=True):
 
     `sent` counts the transfers in either direction, and `received` the downloads among them.
     `updated` counts the unchanged files that got another mode or time. Only a dry run lists `changes`.
-    `attributes_kept` is always true. `newer` counts
-    the files that `update` kept, and `vanished` lists those deleted from the source during the sync.
+    `newer` counts the files that `update` kept, and `vanished` lists those deleted from the source
+    during the sync.
     `over_limit` counts the files and folders that were not deleted because of `max_delete`.
     `skipped` includes the files that a one-way sync kept because they changed in the destination.
     `recorded` is false if `RAFTOS_HOME` is not writable, so that every one-way sync is a first sync.
@@ -89,7 +89,6 @@ class Synced(msgspec.Struct, frozen=True):
     skipped: tuple[Skipped, ...] = ()
     updated: int = 0
     changes: tuple[Change, ...] = ()
-    attributes_kept: bool = True
     newer: int = 0
     vanished: tuple[str, ...] = ()
     over_limit: int = 0

@@ -11,13 +11,11 @@ from contextlib import closing
 from functools import partial
 from itertools import pairwise
 
-from raftos.levels import LOCAL_INDEX_SINCE, SPELLINGS_SINCE
 from raftos.state.domains.chat.texts import changed_in, existing, position_of, read_texts
 from raftos.state.reader import Reader
 from raftos.state.search_index import Coverage, SearchIndex, Segment, Staging
 from raftos.state.search_terms import index_spellings
 from raftos.state.space import require_room
-from raftos.state.tally import enabled_level
 
 SEGMENT_BYTES = 8 * 2**20
 """The size of the messages in a full segment. An edit rewrites one segment, and a search opens them all."""
@@ -158,14 +156,6 @@ def _is_current(segment: Segment, db: sqlite3.Connection) -> bool:
     """Whether no message of a segment has been changed or deleted."""
     oldest = segment.coverage.oldest
     return not changed_in(db, segment) and len(existing(db, oldest)) == len(oldest)
-
-
-def has_large_replicated_index(db: sqlite3.Connection) -> bool:
-    """Whether the state still holds the index, of more messages than a search should wait for."""
-    if not SPELLINGS_SINCE <= enabled_level(db) < LOCAL_INDEX_SINCE:
-        return False
-    _, revision = position_of(db)
-    return _has_size(SEGMENT_BYTES, 0, revision, db)
 
 
 def _has_size(min_bytes: int, after: int, through: int, db: sqlite3.Connection) -> bool:

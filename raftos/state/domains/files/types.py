@@ -465,7 +465,7 @@ class Policies(msgspec.Struct, frozen=True):
     copies: int
     keep_ms: int
     room_bytes: int | None
-    level: Annotated[int, described("The enabled feature level; 0 from members before 0.3.")] = 0
+    level: Annotated[int, described("The enabled feature level.")] = 0
 
 
 class Piece(msgspec.Struct, frozen=True):

@@ -15,7 +15,7 @@ from raftos.state.domains.agents.domain import list_agents
 from raftos.state.domains.services.types import ListLostInstances, LostInstances
 from raftos.state.domains.tasks import queries
 from raftos.state.domains.tasks import types as tasks
-from raftos.state.domains.tasks.causes import ended_without_report
+from raftos.state.domains.tasks.spec import task_of
 
 
 def list_lost(db: sqlite3.Connection, _query: ListLostInstances) -> LostInstances:
@@ -32,7 +32,7 @@ def list_lost(db: sqlite3.Connection, _query: ListLostInstances) -> LostInstance
 
 
 def _may_run(db: sqlite3.Connection, ended: tasks.Task) -> bool:
-    if not ended_without_report(ended.exit_code, ended.reason):
+    if not queries.ended_without_report(db, task_of(ended.id)):
         return False
     return queries.show(db, tasks.Show(ended.id)).has_service_lease is not True
 

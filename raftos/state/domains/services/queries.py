@@ -34,7 +34,7 @@ from raftos.state.domains.services.types import (
 from raftos.state.domains.tasks import CANCELLED, NUMBER_BITS, RUNNING, STOPPING, name_of
 from raftos.state.domains.tasks.instance import InstanceOptions
 from raftos.state.domains.tasks.lifecycle import decode_kept
-from raftos.state.domains.tasks.spec import Spec
+from raftos.state.domains.tasks.spec import Spec, defined_command, job_of
 
 _INSTANCES = f"""
 SELECT task >> {NUMBER_BITS}, instance.node, instance.version, detail, tasks.ports, agents.more, tls, CASE
@@ -267,6 +267,7 @@ def show_service(db: sqlite3.Connection, query: ShowService) -> ServiceDetail:
                 before=stored.before,
                 image_digest=stored.image.manifest if stored.image else "",
                 check_host=stored.check_host,
+                command=defined_command(job_of(spec), spec.argv),
             )
         )
     return ServiceDetail(

@@ -27,6 +27,7 @@ from raftos.state.domains.tasks import (
     Spec,
     Submit,
     Term,
+    job_commands,
     name_of,
 )
 from raftos.state.domains.tasks.apply import apply_submit
@@ -42,7 +43,6 @@ STABLE_MS = 60_000
 BEFORE_LIMIT_MS = 3_600_000
 BEFORE_LOST_AFTER_MS = 60_000
 """So that a change of leader does not interrupt a `before` command."""
-LAUNCHER = "raftos-job"
 ACTIVE = ("starting", "healthy", "unhealthy")
 
 TaskNumber = Annotated[int, described("The instance's task.")]
@@ -217,7 +217,7 @@ class RunBefore(Step, frozen=True, tag="services.run_before"):
 def before_spec(template: Template) -> Spec:
     """Return the spec of the task that runs a template's `before` command."""
     spec = template.spec
-    launcher = spec.argv[:2] if spec.argv[:1] == (LAUNCHER,) else ()
+    launcher = spec.argv[: len(spec.argv) - len(job_commands.program_in(spec.argv))]
     return replace(
         spec,
         argv=(*launcher, "sh", "-c", template.before),

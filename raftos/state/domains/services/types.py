@@ -406,6 +406,9 @@ class ServiceVersion(msgspec.Struct, frozen=True):
     before: str = ""
     image_digest: Annotated[str, described("Pinned when its first instance starts.")] = ""
     check_host: str = ""
+    command: Annotated[
+        tuple[str, ...], described("The command as its user has written it, without a job's launcher.")
+    ] = ()
 
 
 class ServiceDetail(Service, frozen=True, kw_only=True):

@@ -27,6 +27,7 @@ from raftos.state.domains.sessions.types import (
 from raftos.state.domains.tasks import Ending, Spec, Submit, amount_of, task_of
 from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.tasks.apply import apply_submit
+from raftos.state.domains.tasks.causes import Cause
 from raftos.state.domains.tasks.instance import SessionOptions
 from raftos.state.domains.tasks.lifecycle import Ended, cancel_submission
 from raftos.state.domains.tasks.metering import meter
@@ -130,7 +131,7 @@ def apply_expire(db: sqlite3.Connection, command: ExpireSession, context: Contex
         return Rejected("conflict", f"session {command.id} is not due to close")
     db.execute(_SET_REASON, (reason, int(command.id)))
     if reason == queries.NODE_LOST:
-        lost = Ending(record.node, task_of(command.id), record.attempt, reason=reason)
+        lost = Ending(record.node, task_of(command.id), record.attempt, reason=reason, cause=Cause.UNOBSERVED)
         meter(db, [lost], context)
         ended = Ended(db, context)
         ended.attempt(lost)

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 import msgspec
 
 from raftos.levels import (
+    CAUSES_SINCE,
     DRIVER_UID_SINCE,
     NAMES_SINCE,
     PAUSE_REASON_SINCE,
@@ -27,9 +28,9 @@ from raftos.state.domain import Context, deposed
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.agents.former_names import exclusion_rejection
-from raftos.state.domains.tasks import notices
+from raftos.state.domains.tasks import cause_rows, notices
 from raftos.state.domains.tasks.admission import Admission
-from raftos.state.domains.tasks.causes import UNREACHABLE
+from raftos.state.domains.tasks.causes import UNREACHABLE, Cause, classify
 from raftos.state.domains.tasks.defaults import KEEPS_LOGS, PAUSES, PREEMPTIBLE
 from raftos.state.domains.tasks.drivers import inherits_uid
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
@@ -57,10 +58,8 @@ from raftos.state.domains.tasks.spec import (
     MAX_TIME_MS,
     NUMBER_BITS,
     PENDING,
-    RESULT_DROPPED,
     RUNNING,
     SUCCEEDED,
-    WAS_PAUSED,
     Spec,
     name_of,
 )
@@ -389,7 +388,7 @@ _SET_REASON = "UPDATE tasks SET reason = ? WHERE id = ?"
 
 def apply_finish(db: sqlite3.Connection, command: Finish, context: Context) -> Result:
     """Record the reported outcomes of attempts, and end or requeue their tasks."""
-    endings = {item.task: item for item in command.items}
+    endings = {item.task: _with_cause(item, context) for item in command.items}
     endings |= {item.task: item for item in store_outputs(db, endings.values(), context)}
     meter(db, endings.values(), context)
     successes = [item for item in endings.values() if item.exit_code == 0]
@@ -405,13 +404,20 @@ def apply_finish(db: sqlite3.Connection, command: Finish, context: Context) -> R
     ended = Ended(db, context, ends_groups=command.groups)
     for task in succeeded:
         ended.note(task, SUCCEEDED)
-        reason = endings.pop(task).reason
-        was_paused = reason.startswith(WAS_PAUSED) and context.level >= PAUSE_REASON_SINCE
-        if was_paused or (reason.startswith(RESULT_DROPPED) and context.level >= TASK_OUTPUT_SINCE):
-            db.execute(_SET_REASON, (reason, task))
+        item = endings.pop(task)
+        was_paused = item.cause is Cause.PAUSED and context.level >= PAUSE_REASON_SINCE
+        if was_paused or (item.cause is Cause.RESULT_DROPPED and context.level >= TASK_OUTPUT_SINCE):
+            db.execute(_SET_REASON, (item.reason, task))
+            cause_rows.set_on_task(db, task, item.cause, context)
     changed = succeeded + [item.task for item in endings.values() if ended.attempt(item)]
     ended.flush()
     return Ok(Done(changed))
+
+
+def _with_cause(item: Ending, context: Context) -> Ending:
+    if item.cause and context.level >= CAUSES_SINCE:
+        return item
+    return msgspec.structs.replace(item, cause=classify(item.exit_code, item.reason))
 
 
 def apply_lose(db: sqlite3.Connection, command: Lose, context: Context) -> Result:
@@ -424,7 +430,10 @@ def apply_lose(db: sqlite3.Connection, command: Lose, context: Context) -> Resul
         row = db.execute("SELECT kept FROM submissions WHERE id = ?", (submission,)).fetchone()
         detail = " in time to resume it (--on-disconnect pause)" if row and decode_kept(row[0]).pauses else ""
         reasons[submission] = f"{command.node} {UNREACHABLE}{detail}"
-    lost = [Ending(command.node, *item, reason=reasons[item[0] >> NUMBER_BITS]) for item in command.items]
+    lost = [
+        Ending(command.node, *item, reason=reasons[item[0] >> NUMBER_BITS], cause=Cause.UNREACHABLE)
+        for item in command.items
+    ]
     meter(db, lost, context)
     changed = [item.task for item in lost if ended.attempt(item)]
     ended.flush()

@@ -1,14 +1,15 @@
-"""Why an attempt has failed.
+"""Why an attempt has ended.
 
-Agents report only an exit code and a text, and the state stores nothing else. So the cause is derived here
-and nowhere else, and these phrases never change.
+From `CAUSES_SINCE`, the leader classifies each report before it enters the log, and the state stores the
+cause beside the text, which is then only for people. Earlier entries and rows have only the text, so the
+phrases below never change.
 """
 
 from __future__ import annotations
 
-from enum import Enum, auto
+from enum import StrEnum
 
-from raftos.state.domains.tasks.spec import KILLED
+from raftos.state.domains.tasks.spec import KILLED, PREEMPTED, RESULT_DROPPED, WAS_PAUSED
 
 TIME_LIMIT_CODE = 124
 LAUNCHER_FAILED = 125
@@ -19,25 +20,61 @@ OVER_MEMORY = "it used more memory than it requested"
 NODE_OOM = "the node ran out of memory, and the kernel killed a process of this task"
 
 
-class Cause(Enum):
-    CRASH = auto()
+class Cause(StrEnum):
+    """The values are stored."""
+
+    EXIT = "exit"
     """The command failed within its limits."""
-    LIMIT = auto()
-    """It ran out of time or memory, which does not suggest that its node is broken."""
-    UNKNOWN = auto()
-    """No failure of the command was observed, as when its node is lost."""
+    TIME_LIMIT = "time_limit"
+    MEMORY = "memory"
+    NOT_STORED = "not_stored"
+    """The command succeeded, but its outputs could not be copied to `output_to`."""
+    UNREACHABLE = "unreachable"
+    """The cluster ended the attempt, because its node did not respond."""
+    UNOBSERVED = "unobserved"
+    """Its node has reported no exit, for example because it could not start the command."""
+    PREEMPTED = "preempted"
+    KILLED = "killed"
+    """It was cancelled by force."""
+    SUCCESS = "success"
+    PAUSED = "paused"
+    """It succeeded after a pause."""
+    RESULT_DROPPED = "result_dropped"
+    """It succeeded, but its result could not be stored."""
+
+    @property
+    def is_limit(self) -> bool:
+        """Whether the command ran out of time or memory, which does not suggest that its node is broken."""
+        return self in {Cause.TIME_LIMIT, Cause.MEMORY}
 
 
-def ended_without_report(exit_code: int | None, reason: str | None) -> bool:
-    """Whether the cluster ended a started attempt because its node was unreachable."""
-    # A cancellation by force replaces the reason, and a node that kills a task reports an exit code.
-    return exit_code is None and (reason == KILLED or UNREACHABLE in (reason or ""))
+def classify(exit_code: int | None, reason: str | None) -> Cause:
+    """Return the cause of an attempt's end, from its exit code and its text."""
+    text = reason or ""
+    if exit_code is None:
+        return Cause.UNREACHABLE if UNREACHABLE in text else Cause.UNOBSERVED
+    if exit_code == 0:
+        if text.startswith(WAS_PAUSED):
+            return Cause.PAUSED
+        return Cause.RESULT_DROPPED if text.startswith(RESULT_DROPPED) else Cause.SUCCESS
+    if text.startswith((OVER_MEMORY, NODE_OOM)):
+        return Cause.MEMORY
+    if exit_code == LAUNCHER_FAILED and text.startswith(NOT_STORED):
+        return Cause.NOT_STORED
+    return Cause.TIME_LIMIT if exit_code == TIME_LIMIT_CODE else Cause.EXIT
 
 
-def cause_of(exit_code: int | None, reason: str | None) -> Cause:
-    """Classify the outcome of an unsuccessful attempt."""
-    if not exit_code:
-        return Cause.UNKNOWN
-    if exit_code == TIME_LIMIT_CODE or (reason or "").startswith((OVER_MEMORY, NODE_OOM)):
-        return Cause.LIMIT
-    return Cause.CRASH
+def stored_cause(cause: str | None, exit_code: int | None, reason: str | None) -> Cause:
+    """Return the cause in the columns of an ended attempt."""
+    return Cause(cause) if cause else classify(exit_code, reason)
+
+
+def stored_mark(cause: str | None, reason: str | None) -> Cause | None:
+    """Return PREEMPTED or KILLED if a task's columns have that mark. Clearing `reason` removes it."""
+    if reason is None:
+        return None
+    if cause:
+        return Cause(cause) if cause in {Cause.PREEMPTED, Cause.KILLED} else None
+    if reason.startswith(PREEMPTED):
+        return Cause.PREEMPTED
+    return Cause.KILLED if reason == KILLED else None

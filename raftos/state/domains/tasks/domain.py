@@ -36,7 +36,7 @@ from raftos.state.domains.tasks.eviction import Evict, apply_evict
 from raftos.state.domains.tasks.expiry import Archive, apply_archive
 from raftos.state.domains.tasks.groups import RestartGroup, apply_restart_group
 from raftos.state.domains.tasks.lifecycle import KEPT, apply_cancel, apply_settle, apply_trim
-from raftos.state.domains.tasks.notices import Notify, apply_notify
+from raftos.state.domains.tasks.notices import Notify, PostNotice, apply_notify, apply_post_notice
 from raftos.state.domains.tasks.owners import CancelRevoked, apply_cancel_revoked
 from raftos.state.domains.tasks.preemption import Preempt, apply_preempt
 from raftos.state.domains.tasks.queries import due, list_tasks, show
@@ -231,6 +231,7 @@ DOMAIN = Domain(
         Trim: apply_trim,
         Archive: apply_archive,
         Notify: apply_notify,
+        PostNotice: apply_post_notice,
         CancelRevoked: apply_cancel_revoked,
         RestartGroup: apply_restart_group,
         SetDefaults: apply_set_defaults,
@@ -248,7 +249,8 @@ DOMAIN = Domain(
     answers={
         **ANSWERS,
         **SUMMARY_ANSWERS,
-        **dict.fromkeys((CancelRevoked, RestartGroup, AssignNew, Preempt, Evict, Archive, Notify), Done),
+        **dict.fromkeys((CancelRevoked, RestartGroup, AssignNew, Preempt, Evict, Archive), Done),
+        **dict.fromkeys((Notify, PostNotice), Done),
     },
     events=(
         TasksSubmitted,

@@ -2,23 +2,18 @@
 
 Work that a task submits otherwise gets its owner's delegated uid. A driver runs only raftos's own code, which
 verifies the run that its command names, and its credential is readable only under the uid that it passes on.
-The steps keep every other limit of a task credential. These patterns are part of `DRIVER_UID_SINCE`.
+The steps keep every other limit of a task credential.
+`check_spec` admits the role only with a driver's command.
 """
 
 from __future__ import annotations
 
-import re
 import sqlite3
 
 from raftos.state.domains.access import Origin
 from raftos.state.domains.tasks.lifecycle import StoredSubmission, decode_kept
-from raftos.state.domains.tasks.spec import Spec
+from raftos.state.domains.tasks.spec import Spec, job_of
 from raftos.state.domains.tasks.types import Submit
-
-_DRIVER = re.compile(
-    r"raftos-job\0[^\0]*/0aa1171c522c8be2a201f975f0a77b69088795787acb40fbede29c4ecfdd2876\0"
-    r'sh\0-c\0exec "\$RAFTOS_JOB_CLI" flow drive "\$@"\0sh\0(?:--retry-except=[0-9,]*\0--\0)?([0-9a-f]{16})'
-)
 
 
 def inherits_uid(db: sqlite3.Connection, command: Submit, origin: Origin) -> bool:
@@ -36,8 +31,9 @@ def inherits_uid(db: sqlite3.Connection, command: Submit, origin: Origin) -> boo
 
 def run_of(spec: Spec) -> str | None:
     """Return the id of the flow run that a spec drives; None if it is not a flow's driver."""
-    found = _DRIVER.fullmatch("\0".join(spec.argv))
-    return found[1] if found and not spec.env else None
+    job = job_of(spec)
+    # A variable such as PATH would let the driver's command run other code.
+    return job.run if job and job.role == "flow_driver" and not spec.env else None
 
 
 def _load(db: sqlite3.Connection, task: str) -> StoredSubmission | None:

@@ -19,7 +19,15 @@ from raftos.state.command import Command, Ok, Result, described
 from raftos.state.domain import Context
 from raftos.state.domains.tasks.lifecycle import KEPT, StoredSubmission, decode_kept
 from raftos.state.domains.tasks.naming import released_key
-from raftos.state.domains.tasks.spec import ARCHIVE_MS, KEEP_MS, KEEP_TASKS, LEAST_MS, MAX_BULK, MAX_KEPT
+from raftos.state.domains.tasks.spec import (
+    ARCHIVE_MS,
+    KEEP_MS,
+    KEEP_TASKS,
+    LEAST_MS,
+    MAX_BULK,
+    MAX_KEPT,
+    job_of,
+)
 from raftos.state.domains.tasks.types import Done, Trim
 from raftos.state.limits import check_count
 from raftos.state.tally import STATE_BYTES, enabled_level
@@ -99,7 +107,7 @@ def _after_a_day(db: sqlite3.Connection, now_ms: int) -> list[Command]:
 def _is_retained(kept: StoredSubmission, failed: int) -> bool:
     """Return whether a submission is archived after a day, instead of deleted."""
     can_be_retried = not (kept.service or kept.session)
-    return kept.keeps_logs or (can_be_retried and (failed > 0 or kept.spec.argv[:1] == ("raftos-job",)))
+    return kept.keeps_logs or (can_be_retried and (failed > 0 or job_of(kept.spec) is not None))
 
 
 def _archived_surplus(db: sqlite3.Connection) -> list[Finished]:

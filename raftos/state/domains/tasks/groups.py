@@ -13,6 +13,8 @@ from typing import Annotated, ClassVar, Literal, NamedTuple
 from raftos.levels import GROUPS_SINCE
 from raftos.state.command import Command, Ok, Result, described
 from raftos.state.domain import Context
+from raftos.state.domains.tasks import cause_rows
+from raftos.state.domains.tasks.causes import Cause, stored_mark
 from raftos.state.domains.tasks.lifecycle import PARKED_MS, RETRY_REQUESTED, end_some, retry_delay_ms
 from raftos.state.domains.tasks.metering import meter
 from raftos.state.domains.tasks.spec import (
@@ -20,7 +22,6 @@ from raftos.state.domains.tasks.spec import (
     CANCELLED,
     NUMBER_BITS,
     PENDING,
-    PREEMPTED,
     RUNNING,
     STOPPING,
     SUCCEEDED,
@@ -36,9 +37,10 @@ SELECT first FROM task_group_restarts
 WHERE NOT EXISTS (SELECT 1 FROM tasks WHERE id BETWEEN first AND last AND state = {STOPPING}) ORDER BY \
 first LIMIT ?
 """
-_RANKS = (
-    "SELECT id, state, node, failures, ifnull(length(result), 0), reason FROM tasks WHERE id BETWEEN ? AND ?"
-)
+_RANKS = """
+SELECT id, state, node, failures, ifnull(length(result), 0), {cause}, reason FROM tasks
+WHERE id BETWEEN ? AND ?
+"""
 _SET = "UPDATE tasks SET state = ?, since_ms = ?, not_before_ms = ? WHERE id = ?"
 _RELEASE = f"""
 UPDATE tasks SET state = {PENDING}, since_ms = ?, not_before_ms = ?, failures = ?, result = NULL
@@ -65,6 +67,7 @@ class _Rank(NamedTuple):
     node: str
     failures: int
     result_bytes: int
+    cause: str | None
     reason: str | None
 
 
@@ -77,7 +80,8 @@ def apply_restart_group(db: sqlite3.Connection, command: RestartGroup, context: 
         return Ok(Done([]))
     last = row[0]
     submission = first >> NUMBER_BITS
-    ranks = [_Rank(*rank) for rank in db.execute(_RANKS, (first, last))]
+    query = _RANKS.format(cause=cause_rows.column(context.level))
+    ranks = [_Rank(*rank) for rank in db.execute(query, (first, last))]
     states = [rank.state for rank in ranks]
     if not ranks or max(states) > SUCCEEDED:
         db.execute(_END_RESTART, (first,))
@@ -96,7 +100,7 @@ def apply_restart_group(db: sqlite3.Connection, command: RestartGroup, context: 
         why: Literal["failed", "retried", "preempted"] = "failed"
         if failures == RETRY_REQUESTED:
             why = "retried"
-        elif any((rank.reason or "").startswith(PREEMPTED) for rank in ranks):
+        elif any(stored_mark(rank.cause, rank.reason) is Cause.PREEMPTED for rank in ranks):
             why = "preempted"
         not_before_ms = now_ms + retry_delay_ms(db, first, failures) if why == "failed" else 0
         db.execute(_END_RESTART, (first,))

@@ -35,7 +35,9 @@ from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.agents import CONTAINERS
+from raftos.state.domains.tasks import cause_rows
 from raftos.state.domains.tasks.admission import Admission
+from raftos.state.domains.tasks.causes import Cause, stored_mark
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.domains.tasks.metering import meter
 from raftos.state.domains.tasks.spec import (
@@ -48,7 +50,6 @@ from raftos.state.domains.tasks.spec import (
     MAX_BULK,
     NUMBER_BITS,
     PENDING,
-    PREEMPTED,
     RUNNING,
     STOPPING,
     SUCCEEDED,
@@ -209,7 +210,7 @@ UPDATE submissions SET open = open - ?1, failed = failed + ?2,
     ended_ms = CASE WHEN open = ?1 AND NOT growing THEN ?4 END WHERE id = ?5
 """
 _ATTEMPT = f"""
-SELECT state, reason, failures, tasks.losses, retries, submissions.losses, ending
+SELECT state, {{cause}}, reason, failures, tasks.losses, retries, submissions.losses, ending
 FROM tasks JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
 WHERE tasks.id = ? AND attempt = ? AND node = ? AND state IN ({ASSIGNED}, {RUNNING}, {STOPPING})
 """
@@ -265,14 +266,15 @@ class Ended:
 
         Returns False, and changes nothing, if `item` does not match the task's current attempt and state.
         """
-        row = self._db.execute(_ATTEMPT, (item.task, item.attempt, item.node)).fetchone()
-        state, mark, failures, losses, retries, max_losses, ending = row or (0, None, 0, 0, 0, 0, 0)
-        if row is None or (state == ASSIGNED and item.exit_code == 0):
+        query = _ATTEMPT.format(cause=cause_rows.column(self._context.level))
+        row = self._db.execute(query, (item.task, item.attempt, item.node)).fetchone()
+        if row is None:
             return False
-        if is_preempted := (mark or "").startswith(PREEMPTED):
-            item = msgspec.structs.replace(item, exit_code=None, reason=mark, started=True)
-        elif mark == KILLED:
-            item = msgspec.structs.replace(item, reason=mark)
+        state, cause, reason, failures, losses, retries, max_losses, ending = row
+        if state == ASSIGNED and item.exit_code == 0:
+            return False
+        item = _with_mark(item, stored_mark(cause, reason), reason)
+        is_preempted = item.cause is Cause.PREEMPTED
         is_lost = item.exit_code is None or not item.started
         may_retry = is_preempted or failures < retries
         may_restart = may_retry or retries or failures == RETRY_REQUESTED
@@ -347,12 +349,14 @@ class Ended:
         reason = item.reason or None
         row = (item.task, item.attempt, item.node, lost, now, item.exit_code, reason, encode(item.usage))
         self._db.execute(_STORE_ATTEMPT, row)
+        cause_rows.set_on_attempt(self._db, item.task, item.attempt, item.cause, self._context)
         self._context.counts[STATE_BYTES] += ROW_BYTES + len(item.reason.encode())
 
     def _close(self, item: Ending, state: int, *, lost: bool) -> None:
         """Give a task its final state, with the outcome of its last attempt."""
         row = (state, self._context.time_ms, item.exit_code, item.reason or None, encode(item.usage), lost)
         self._db.execute(_CLOSE, (*row, item.task))
+        cause_rows.set_on_task(self._db, item.task, item.cause, self._context)
         self.note(item.task, state)
 
     def _requeue(self, item: Ending, not_before_ms: int, why: Why, *, failed: int, lost: int) -> None:
@@ -396,6 +400,13 @@ class Ended:
             self._others += cancelled + stopping
         elif reason:  # This command has changed enough rows, so `tasks.settle` cancels them.
             self._db.execute(_ENDING, (CANCELLING, self._context.time_ms, submission))
+
+
+def _with_mark(item: Ending, mark: Cause | None, reason: str) -> Ending:
+    """Return the outcome of an attempt that the cluster may have preempted or killed, with this `reason`."""
+    if mark is Cause.PREEMPTED:
+        return msgspec.structs.replace(item, exit_code=None, reason=reason, started=True, cause=mark)
+    return msgspec.structs.replace(item, reason=reason, cause=mark) if mark else item
 
 
 def _failure_limit_reason(db: sqlite3.Connection, submission: int) -> str | None:
@@ -499,6 +510,7 @@ def _kill_some(db: sqlite3.Connection, first: int, last: int, context: Context) 
     rows = db.execute(_TO_KILL, (first, last, KILLED, MAX_BULK)).fetchall()
     for task, node in rows:
         db.execute("UPDATE tasks SET reason = ? WHERE id = ?", (KILLED, task))
+        cause_rows.set_on_task(db, task, Cause.KILLED, context)
         by_node[node].append(name_of(task))
     for node, tasks in by_node.items():
         context.emit(TasksStopping(node, tasks, force=True))

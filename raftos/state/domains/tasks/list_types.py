@@ -23,6 +23,9 @@ NameFilter = Annotated[
 OwnerFilter = Annotated[
     str | msgspec.UnsetType, described("Only the work of this owner.", maxLength=MAX_TEXT_BYTES)
 ]
+ListedCommand = Annotated[
+    str, described("The command as its user has written it: shell-quoted, and truncated to 200 characters.")
+]
 
 
 def _check_filters(query: List | ListSubmissions) -> None:
@@ -101,13 +104,16 @@ class Task(msgspec.Struct, frozen=True):
     exit_code: int | None
     reason: str | None
     since_ms: int
-    command: Annotated[str, described("The shell-quoted command, truncated to 200 characters.")]
+    command: ListedCommand
     kind: Kind = "task"
     name: str = ""
     owner: str = ""
     item: str | None = None
     waits_for: str | None = None
     usage: Annotated[Usage | None, described("What its last attempt used, once it has finished.")] = None
+    each_file: Annotated[str | msgspec.UnsetType, described("The pattern of its inputs.")] = msgspec.UNSET
+    output_to: Annotated[str | msgspec.UnsetType, described("The folder for its outputs.")] = msgspec.UNSET
+    notify: Annotated[str | msgspec.UnsetType, described("The room for its failure notice.")] = msgspec.UNSET
 
 
 class Page(msgspec.Struct, frozen=True):
@@ -124,7 +130,7 @@ class SubmissionRow(msgspec.Struct, frozen=True):
     state: State
     node: str | None
     since_ms: int
-    command: Annotated[str, described("The shell-quoted command, truncated to 200 characters.")]
+    command: ListedCommand
     states: dict[str, int] | msgspec.UnsetType = msgspec.UNSET
     kind: Kind = "task"
     name: str = ""
@@ -171,3 +177,4 @@ class TaskDefinition(msgspec.Struct, frozen=True):
     together: int | None
     after: tuple[str, ...]
     name: str | msgspec.UnsetType = msgspec.UNSET
+    program: Annotated[tuple[str, ...], described("`spec.argv` without a job's launcher.")] = ()

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from raftos.levels import ARCHIVE_SINCE, NAMES_SINCE, OWN_NAMES_SINCE
 from raftos.state.domains.access import Origin, principals
+from raftos.state.domains.tasks import job_commands
 from raftos.state.domains.tasks.lifecycle import StoredSubmission, decode_kept
 from raftos.state.domains.tasks.spec import (
     ASSIGNED,
@@ -25,6 +26,7 @@ from raftos.state.domains.tasks.spec import (
     RUNNING,
     STOPPING,
     SUCCEEDED,
+    job_of,
 )
 from raftos.state.domains.tasks.types import MAX_NAME_BYTES, Kind, List, ListSubmissions, State
 from raftos.state.tally import enabled_level
@@ -106,21 +108,24 @@ def identity_of(kept: StoredSubmission, key: str | None) -> SubmissionIdentity:
         return SubmissionIdentity("task" if kept.service.transfer else "service", kept.service.name)
     if kept.session:
         return SubmissionIdentity("session", kept.session.app)
+    job = job_of(kept.spec)
+    if job and job.role == "step":
+        return SubmissionIdentity("step", job.step)
     if step := _STEP_KEY.match(key or ""):
         return SubmissionIdentity("step", step[1])
     if (trigger := kept.spec.env.get("RAFTOS_TRIGGER_NAME")) and not kept.name:
         return SubmissionIdentity("trigger", trigger[: 4 * MAX_NAME_BYTES])
-    if argv[:1] == ("raftos-job",):
+    if job:
         return SubmissionIdentity("job", kept.name or default_name(argv))
     return SubmissionIdentity("task", kept.name or _program_name(argv or (kept.spec.image or "",)))
 
 
 def default_name(argv: tuple[str, ...]) -> str:
     """The name of a task's program, or of a job's script."""
-    if argv[:1] != ("raftos-job",):
-        return _program_name(argv)
-    script = next((word for word in argv[2:] if word.startswith("./")), None)
-    return _program_name((script,) if script else argv[2:])
+    program = job_commands.program_in(argv)
+    scripts = [word for word in program if word.startswith("./")]
+    is_job = program != argv
+    return _program_name((scripts[0],) if is_job and scripts else program)
 
 
 def _program_name(argv: tuple[str, ...]) -> str:

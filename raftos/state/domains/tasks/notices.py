@@ -1,8 +1,9 @@
 """Posts one chat message when work with `notify` has failed.
 
 The column `notice` of such a submission is `due` from its submission or retry. Once all parts of the work
-have ended (`parts.py`), one command posts the message and replaces `due` with the outcome. So neither a new
-leader nor a repeated command posts it again.
+have ended (`parts.py`), one command reviews it, and queues a report if it has failed. The leader composes
+the message, and the command that posts it deletes the report. So neither a new leader nor a repeated command
+posts it again. Below `CAUSES_SINCE`, the review itself posts the message.
 """
 
 from __future__ import annotations
@@ -12,19 +13,24 @@ from typing import Annotated, ClassVar
 
 import msgspec
 
-from raftos.levels import FAILURE_NOTICES_SINCE
-from raftos.state.command import Command, Ok, Rejected, Result, described
+from raftos.levels import CAUSES_SINCE, FAILURE_NOTICES_SINCE
+from raftos.state.command import Command, Ok, Rejected, Result, described, encode_compact
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.chat.apply import ROOM_BY_NAME, apply_post
 from raftos.state.domains.chat.types import Post
 from raftos.state.domains.tasks import parts
+from raftos.state.domains.tasks.failure_reports import DUE as DUE
+from raftos.state.domains.tasks.failure_reports import FailureReport, report_of
 from raftos.state.domains.tasks.lifecycle import StoredSubmission
-from raftos.state.domains.tasks.notice_text import DUE, message
+from raftos.state.domains.tasks.notice_text import compose
 from raftos.state.domains.tasks.types import Done
 from raftos.state.limits import shown
+from raftos.state.tally import enabled_level
 
+QUEUED = "queued"
+"""Its report waits for the leader. Clients see `due`."""
 POSTED = "posted"
 NOT_NEEDED = "not needed"
 NOT_POSTED = "not posted: "
@@ -42,8 +48,11 @@ GROUP BY ifnull(part_of, id) ORDER BY 1 LIMIT {NOTICES_PER_ROUND}
 """
 _NOTICES = "SELECT notice, max(id) FROM submissions WHERE part_of = ? AND notice IS NOT NULL GROUP BY notice"
 _REPORTED_STEP = f"""
-SELECT 1 FROM submissions WHERE part_of = ? AND notice = '{POSTED}' AND failed > 0 AND key GLOB 'flow/*'
+SELECT 1 FROM submissions
+WHERE part_of = ? AND notice IN ('{QUEUED}', '{POSTED}') AND failed > 0 AND key GLOB 'flow/*'
 """
+_QUEUED = f"SELECT id, notice FROM task_notices ORDER BY id LIMIT {NOTICES_PER_ROUND}"
+_SETTLE = f"UPDATE submissions SET notice = ? WHERE id = ? AND notice = '{QUEUED}'"
 _SUBMITTED = "UPDATE submissions SET part_of = ?, started_ms = ?, notice = ? WHERE id = ?"
 _RETRIED = f"""
 UPDATE submissions SET started_ms = iif(notice IS '{DUE}', started_ms, ?),
@@ -53,12 +62,37 @@ WHERE id = ? AND started_ms IS NOT NULL
 
 
 class Notify(Command, frozen=True, tag="tasks.notify"):
-    """Post the message about a submission's work if that has failed, unless it was reviewed or retried."""
+    """Report a submission's work if that has failed, unless it was reviewed or retried."""
 
     since: ClassVar[int] = FAILURE_NOTICES_SINCE
     internal: ClassVar[bool] = True
 
     submission: Annotated[int, described("Any part of the work.")]
+
+
+class PostNotice(Command, frozen=True, tag="tasks.post_notice"):
+    """Post the message about a queued report, unless that was done."""
+
+    since: ClassVar[int] = CAUSES_SINCE
+    internal: ClassVar[bool] = True
+
+    id: Annotated[int, described("The report's place in the queue.")]
+    revision: Annotated[int, described("The revision that queued it.")]
+    text: Annotated[str, described("The message.")]
+
+
+class _Notice(msgspec.Struct, frozen=True):
+    """A report with its sender and room."""
+
+    report: FailureReport
+    revision: int
+    submissions: list[int]
+    owner: str
+    origin: Origin | None
+    room: str
+
+
+_decode_notice = msgspec.msgpack.Decoder(_Notice).decode
 
 
 def room_rejection(db: sqlite3.Connection, origin: Origin | None, room: str | None) -> Rejected | None:
@@ -105,29 +139,63 @@ def apply_notify(db: sqlite3.Connection, command: Notify, context: Context) -> R
     return Ok(Done([]))
 
 
+def apply_post_notice(db: sqlite3.Connection, command: PostNotice, context: Context) -> Result:
+    row = db.execute("SELECT notice FROM task_notices WHERE id = ?", (command.id,)).fetchone()
+    notice = _decode_notice(row[0]) if row else None
+    if notice and notice.revision == command.revision:  # SQLite reuses the id of a deleted row.
+        db.execute("DELETE FROM task_notices WHERE id = ?", (command.id,))
+        outcome = _post(db, notice, command.text, context)
+        db.executemany(_SETTLE, [(outcome, each) for each in notice.submissions])
+    return Ok(Done([]))
+
+
 def _review(db: sqlite3.Connection, submission: int, context: Context) -> None:
-    """If a submission's work has ended and its notice is due, post any message and store the outcome."""
+    """If a submission's work has ended and its notice is due, report any failure and store the outcome."""
     ended = parts.if_ended(db, submission)
     if not any(part.notice == DUE for part in ended):
         return
-    text = message(db, ended)
+    report = report_of(db, ended)
     senders = [part.kept for part in ended if part.kept.spec.notify]
-    outcome = _post(db, senders[0], text, context) if text and senders else NOT_NEEDED
-    rows = [(outcome, part.id) for part in ended if part.notice is not None]
-    db.executemany("UPDATE submissions SET notice = ? WHERE id = ?", rows)
+    reviewed = [part.id for part in ended if part.notice is not None]
+    outcome = NOT_NEEDED
+    if report and senders:
+        sender = senders[0]
+        notice = _Notice(
+            report=report,
+            revision=context.revision,
+            submissions=reviewed,
+            owner=sender.owner,
+            origin=sender.origin,
+            room=sender.spec.notify or "",
+        )
+        outcome = _deliver(db, notice, context)
+    db.executemany("UPDATE submissions SET notice = ? WHERE id = ?", [(outcome, each) for each in reviewed])
 
 
-def _post(db: sqlite3.Connection, kept: StoredSubmission, text: str, context: Context) -> str:
+def _deliver(db: sqlite3.Connection, notice: _Notice, context: Context) -> str:
+    """Queue a notice for the leader. Returns the outcome."""
+    if context.level < CAUSES_SINCE:
+        return _post(db, notice, compose(notice.report), context)
+    db.execute("INSERT INTO task_notices (notice) VALUES (?)", (encode_compact(notice),))
+    return QUEUED
+
+
+def _post(db: sqlite3.Connection, notice: _Notice, text: str, context: Context) -> str:
     """Post as the submission's owner, with its current rights. Returns the outcome."""
-    if kept.origin and (reason := principals.role_rejection(db, kept.origin)):
+    if notice.origin and (reason := principals.role_rejection(db, notice.origin)):
         return NOT_POSTED + reason
-    if rejected := room_rejection(db, kept.origin, kept.spec.notify):
+    if rejected := room_rejection(db, notice.origin, notice.room):
         return NOT_POSTED + rejected.message
-    post = Post(kept.spec.notify or "", kept.owner or "raftos", text, login=kept.owner or msgspec.UNSET)
+    post = Post(notice.room, notice.owner or "raftos", text, login=notice.owner or msgspec.UNSET)
     apply_post(db, post, context)
     return POSTED
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
-    """Return a command for each ended piece of work whose notice is due."""
-    return [Notify(submission) for (submission,) in db.execute(_DUE, (now_ms - QUIET_MS,))]
+    """Return a command for each ended piece of work whose notice is due, and for each queued report."""
+    commands: list[Command] = [Notify(submission) for (submission,) in db.execute(_DUE, (now_ms - QUIET_MS,))]
+    if enabled_level(db) >= CAUSES_SINCE:
+        for number, blob in db.execute(_QUEUED):
+            notice = _decode_notice(blob)
+            commands.append(PostNotice(number, notice.revision, compose(notice.report)))
+    return commands

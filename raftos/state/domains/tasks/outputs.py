@@ -20,7 +20,7 @@ from raftos.state.domain import Context
 from raftos.state.domains.access import Origin
 from raftos.state.domains.access.grants import missing_grant
 from raftos.state.domains.files import tree_copy
-from raftos.state.domains.tasks.causes import LAUNCHER_FAILED, NOT_STORED
+from raftos.state.domains.tasks.causes import LAUNCHER_FAILED, NOT_STORED, Cause
 from raftos.state.domains.tasks.lifecycle import StoredSubmission, decode_kept
 from raftos.state.domains.tasks.output_types import WRITER_HEADER, Writer, writer_in
 from raftos.state.domains.tasks.owners import grants_for_results
@@ -93,7 +93,11 @@ def store_outputs(db: sqlite3.Connection, endings: Iterable[Ending], context: Co
         if attempts and (rejected := _store(db, attempts, kept, kept.spec.output_to, context)):
             reason = f"{NOT_STORED}: {rejected.message}".encode()[:MAX_REASON_BYTES]
             failure = msgspec.structs.replace(
-                ending, exit_code=LAUNCHER_FAILED, reason=reason.decode(errors="ignore"), result=b""
+                ending,
+                exit_code=LAUNCHER_FAILED,
+                reason=reason.decode(errors="ignore"),
+                result=b"",
+                cause=Cause.NOT_STORED,
             )
             failures.append(failure)
     return failures

@@ -11,11 +11,11 @@ import re
 import sqlite3
 from typing import Literal, NamedTuple
 
+from raftos.state.domains.tasks import job_commands
 from raftos.state.domains.tasks.drivers import run_of
 from raftos.state.domains.tasks.lifecycle import StoredSubmission, decode_kept
 
 _STEP_KEY = re.compile(r"flow/(?P<run>[0-9a-f]{16})[0-9a-f]{48}/(?P<step>[^/]+)/(?P<generation>[0-9]*)")
-_SCHEDULED = re.compile(r'exec "\$RAFTOS_JOB_CLI" [a-z -]*run-scheduled')
 _COLUMNS = "id, key, kept, count, failed, cancelled, ending, started_ms, ended_ms, notice"
 _UNFINISHED = "SELECT 1 FROM submissions WHERE part_of = ? AND ended_ms IS NULL"
 _RETRIED_SINCE = "SELECT 1 FROM submissions WHERE part_of = ? AND id != ? AND started_ms >= ?"
@@ -46,6 +46,9 @@ class Part(NamedTuple):
     @property
     def step(self) -> str | None:
         """Its name, if it is the step of a flow."""
+        job = self.kept.spec.job
+        if job and job.role == "step":
+            return job.step
         found = _STEP_KEY.match(self.key or "")
         return found["step"] if found else None
 
@@ -57,15 +60,19 @@ class Part(NamedTuple):
 
 def _is_trigger_driver(kept: StoredSubmission) -> bool:
     """Whether it is a trigger's run that only submits and follows other work."""
-    argv = kept.spec.argv
-    is_run = "RAFTOS_TRIGGER_NAME" in kept.spec.env
-    return is_run and argv[2:-1] == ("sh", "-c") and bool(_SCHEDULED.fullmatch(argv[-1]))
+    spec = kept.spec
+    if "RAFTOS_TRIGGER_NAME" not in spec.env:
+        return False
+    return spec.job.role == "trigger_driver" if spec.job else job_commands.drives_trigger(spec.argv)
 
 
 def _flow_of(kept: StoredSubmission, key: str | None) -> str | None:
+    job = kept.spec.job
+    if job and job.role == "step":
+        return job.run
     if found := _STEP_KEY.match(key or ""):
         return found["run"]
-    return run_of(kept.spec) if kept.spec.argv[:1] == ("raftos-job",) else None
+    return run_of(kept.spec)
 
 
 def replaces_step(key: str | None) -> bool:

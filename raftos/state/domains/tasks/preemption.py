@@ -1,6 +1,6 @@
 """Marks running attempts as preempted. `scheduler/preemption.py` chooses them.
 
-The mark is the `reason` of a task that has not ended. Its node stops it as at a shutdown, and `lifecycle.py`
+The mark is the cause and `reason` of an unfinished task. Its node stops it as at a shutdown. `lifecycle.py`
 then queues it again without counting a failure or a loss. The next assignment clears the mark.
 """
 
@@ -14,6 +14,8 @@ from typing import Annotated, ClassVar
 from raftos.levels import PREEMPTION_SINCE
 from raftos.state.command import Command, Ok, Result, described
 from raftos.state.domain import Context, deposed
+from raftos.state.domains.tasks import cause_rows
+from raftos.state.domains.tasks.causes import Cause
 from raftos.state.domains.tasks.spec import ASSIGNED, MAX_BULK, PREEMPTED, RUNNING, name_of
 from raftos.state.domains.tasks.types import Attempt, Done, TasksStopping, Term
 from raftos.state.limits import check_count
@@ -52,6 +54,7 @@ def mark_preempted(db: sqlite3.Connection, items: Iterable[Attempt], by: str, co
     for task, attempt in items:
         for (node,) in db.execute(_MARK, (reason, task, attempt)).fetchall():
             marked[node].append(task)
+            cause_rows.set_on_task(db, task, Cause.PREEMPTED, context)
     for node, tasks in marked.items():
         context.emit(TasksStopping(node, [name_of(task) for task in tasks], reason))
     return [task for tasks in marked.values() for task in tasks]

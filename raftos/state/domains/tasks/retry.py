@@ -18,7 +18,7 @@ from raftos.levels import ACTORS_SINCE, ARCHIVE_SINCE, RETRY_NOW_SINCE, WHOLE_AR
 from raftos.state.command import Ok, Rejected, Result, encode_compact
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
-from raftos.state.domains.tasks import notices
+from raftos.state.domains.tasks import cause_rows, notices
 from raftos.state.domains.tasks.groups import restart
 from raftos.state.domains.tasks.lifecycle import (
     CANCELLING,
@@ -215,6 +215,7 @@ def _reopen(
             db.execute(_KEEP_ATTEMPT, (task, attempt, node, since_ms, exit_code, reason, usage))
             if db.execute("SELECT changes()").fetchone()[0]:
                 context.counts[STATE_BYTES] += ROW_BYTES + len((reason or "").encode())
+                cause_rows.copy_to_attempt(db, task, attempt, context)
     db.executemany(_RETRY, [(context.time_ms, not_before_ms, task) for task, *_ in rows])
     failed = sum(state == FAILED for _, state, *_ in rows)
     db.execute(_REOPEN, (len(rows), failed, len(rows) - failed, waits, submission))

@@ -23,6 +23,7 @@ from raftos.levels import (
     EXCLUDED_NODES_SINCE,
     FAILURE_NOTICES_SINCE,
     FAILURE_OPTIONS_SINCE,
+    JOB_TYPES_SINCE,
     KEEP_LOGS_SINCE,
     LAUNCHER_TOKENS_SINCE,
     OUTPUT_FOLDERS_SINCE,
@@ -37,6 +38,8 @@ from raftos.levels import (
 )
 from raftos.state.command import MAX_ROWS, described
 from raftos.state.compat.messages import reworded
+from raftos.state.domains.tasks import job_commands
+from raftos.state.domains.tasks.job_types import Job as Job
 from raftos.state.features import required_level, since
 from raftos.state.limits import check_count, check_name, check_number, check_text, shown
 
@@ -103,8 +106,6 @@ divided by ten once the cluster stores half of the maximum number of tasks.
 
 PENDING, ASSIGNED, RUNNING, STOPPING, SUCCEEDED, FAILED, CANCELLED = range(7)
 """The values of the column `tasks.state`. Values below `SUCCEEDED` mean that the task is unfinished."""
-
-_MANIFEST = re.compile(r"/\.jobs/[^/]+/[^/]+/[0-9a-f]{64}")
 
 NUMBER_BITS = 20
 NUMBER_MASK = (1 << NUMBER_BITS) - 1
@@ -289,6 +290,11 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
         described("The chat room that gets one message if the work fails."),
         since(FAILURE_NOTICES_SINCE),
     ] = None
+    job: Annotated[
+        Job | None,
+        described("What it is, unless it is a plain command. The member puts the launcher before `argv`."),
+        since(JOB_TYPES_SINCE),
+    ] = None
 
     @property
     def has_launcher_token(self) -> bool:
@@ -300,8 +306,8 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
 
     @property
     def has_manifest(self) -> bool:
-        """Whether its first argument is the manifest of a job."""
-        return len(self.argv) > 1 and bool(_MANIFEST.fullmatch(self.argv[1]))
+        """Whether it is a job whose manifest is in a job folder."""
+        return job_commands.names_manifest(self.argv)
 
     @property
     def is_sensitive(self) -> bool:
@@ -312,6 +318,30 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
     def secret_names(self) -> list[str]:
         """The secrets of its variables and files, sorted."""
         return sorted({*self.secrets.values(), *self.secret_files.values()})
+
+
+def job_of(spec: Spec) -> Job | None:
+    """Return the job that a spec runs; None for a plain command."""
+    return spec.job or job_commands.decode(spec.argv)
+
+
+def defined_command(job: Job | None, argv: tuple[str, ...]) -> tuple[str, ...]:
+    """Return a command as its user has written it. For a driver, that is the work which it submits."""
+    if job is None:
+        return argv
+    if job.role == "trigger_driver":
+        return job.command or ("flow", *filter(None, [job.flow]))
+    return ("flow", job.run) if job.role == "flow_driver" else job_commands.program_in(argv)
+
+
+def with_launcher(spec: Spec, level: int) -> Spec:
+    """Return a job's spec with its whole command, as a cluster of feature level `level` stores it."""
+    if spec.job is None:
+        return spec
+    has_launcher = job_commands.decode(spec.argv) is not None
+    if not has_launcher:
+        spec = msgspec.structs.replace(spec, argv=job_commands.encode(spec.job, spec.argv))
+    return spec if level >= JOB_TYPES_SINCE else msgspec.structs.replace(spec, job=None)
 
 
 def amount_of(name: str, amount: int) -> str:
@@ -329,8 +359,11 @@ def port_variable(name: str, kind: str = "PORT") -> str:
 def without_hints(spec: Spec, level: int = TASKS_SINCE) -> Spec:
     """Return the spec without the options that feature level `level` predates and does not need.
 
-    `large_output` is only a hint, and such a level always stops a disconnected task and preempts none.
+    `large_output` is only a hint, `job` can be decoded from the command, and such a level always stops a
+    disconnected task and preempts none.
     """
+    if spec.job is not None and level < JOB_TYPES_SINCE:
+        spec = msgspec.structs.replace(spec, job=None)
     if spec.preemptible is False and level < PREEMPTION_SINCE:
         spec = msgspec.structs.replace(spec, preemptible=None)
     if spec.on_disconnect == "stop" and level < PAUSE_SINCE:
@@ -394,6 +427,24 @@ def check_spec(spec: Spec) -> None:
         check_number("output_limit_bytes", spec.output_limit_bytes, DEFAULT_OUTPUT_BYTES, MAX_OUTPUT_BYTES)
     _check_failure_options(spec)
     _check_output_folder(spec)
+    _check_job(spec)
+
+
+def _check_job(spec: Spec) -> None:
+    """Reject a job that its command contradicts, so that every reader of either finds the same."""
+    job = spec.job
+    if job is None:
+        return
+    decoded = job_commands.decode(spec.argv)
+    if decoded is None or decoded.manifest != job.manifest or not spec.has_manifest:
+        raise InvalidInput("`job.manifest` must be the manifest of the command; use `raftos run`")
+    is_other_driver = (decoded.role, spec.argv) != (job.role, job_commands.encode(job))
+    if (job.is_driver or decoded.is_driver) and is_other_driver:
+        raise InvalidInput(f"the command is not that of a {job.role}; omit `argv` or `job.role`")
+    if (job.command or job.flow) and job.role != "trigger_driver":
+        raise InvalidInput("only a trigger's driver has `job.command` or `job.flow`; omit them")
+    if sum(map(len, (job.run, job.step, job.flow, job.each_file, *job.command))) > MAX_SPEC_BYTES:
+        raise TooLarge(f"`job` has more than {MAX_SPEC_BYTES} characters; put large values in a file")
 
 
 def _check_output_folder(spec: Spec) -> None:

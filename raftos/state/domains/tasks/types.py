@@ -31,6 +31,8 @@ from raftos.levels import (
 from raftos.state.command import Answers, Command, Query, described
 from raftos.state.compat.messages import reworded
 from raftos.state.domains.access import OriginField
+from raftos.state.domains.tasks import job_commands
+from raftos.state.domains.tasks.causes import Cause
 from raftos.state.domains.tasks.default_types import GetDefaults as GetDefaults
 from raftos.state.domains.tasks.default_types import SetDefaults as SetDefaults
 from raftos.state.domains.tasks.default_types import TaskDefaults as TaskDefaults
@@ -61,17 +63,19 @@ from raftos.state.domains.tasks.spec import (
     MAX_TEXT_BYTES,
     MAX_TIME_MS,
     Id,
+    Job,
     Spec,
     check_id,
     check_items,
     check_spec,
+    defined_command,
 )
 from raftos.state.features import since
 from raftos.state.limits import check_count, check_name, check_number
 
 MAX_NAME_BYTES = 64
 MAX_COMMAND_CHARACTERS = 200
-"""A listing shortens commands to this length, and members before 0.12.0 shorten items too."""
+"""A listing shortens commands to this length."""
 MAX_SHOWN_ATTEMPTS = 100
 """The maximum number of a task's latest attempts that `tasks.show` returns."""
 
@@ -82,6 +86,15 @@ def _check_id(request: Cancel | Show) -> None:
 
 def _check_bulk(command: Recall | Start | Finish | Lose | Explain) -> None:
     check_count("items", len(command.items), 1, MAX_BULK)
+
+
+def _check_step(job: Job | None, key: str | None) -> None:
+    """Reject a step that its key contradicts. A flow finds its steps by their keys."""
+    if job is None or job.role != "step":
+        return
+    prefix, _, rest = (key or "").removeprefix("flow/").partition("/")
+    if not (job.run and job.step and prefix.startswith(job.run) and rest.startswith(f"{job.step}/")):
+        raise InvalidInput("a step needs the key of its run; use `raftos flow run`, or omit `job.role`")
 
 
 # Commands that users send
@@ -146,6 +159,7 @@ class Submit(Command, frozen=True, tag="tasks.submit"):
         if self.name is not msgspec.UNSET:
             check_name("name", self.name, MAX_NAME_BYTES)
         check_spec(self.spec)
+        _check_step(self.spec.job, self.key)
         check_items(self.count, self.items)
         if self.key is not None:
             check_name("key", self.key, MAX_TEXT_BYTES)
@@ -337,6 +351,8 @@ class Ending(msgspec.Struct, frozen=True, array_like=True):
     result: bytes = b""
     usage: Usage = Usage()
     started: bool = True
+    cause: Cause | None = None
+    """Ignored below `CAUSES_SINCE`, and missing from an entry of a leader that was not upgraded."""
 
 
 class Finish(Command, frozen=True, tag="tasks.finish", omit_defaults=True):
@@ -487,6 +503,10 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     count: int = 1
     states: dict[str, int] | msgspec.UnsetType = msgspec.UNSET
     argv: tuple[str, ...]
+    command: Annotated[
+        tuple[str, ...], described("The command as its user has written it, without a job's launcher.")
+    ] = ()
+    job: Annotated[Job | None, described("Null for a plain command.")] = None
     env: list[str] = []
     needs: dict[str, int]
     where: dict[str, str] = {}
@@ -520,6 +540,12 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
             "With `notify`: `due` until the work ends; then `posted`, `not needed` or `not posted: WHY`."
         ),
     ] = msgspec.UNSET
+
+    def __post_init__(self) -> None:
+        if not self.command:  # The response of a member below `JOB_TYPES_SINCE` has neither field.
+            job = self.job or job_commands.decode(self.argv)
+            msgspec.structs.force_setattr(self, "job", job)
+            msgspec.structs.force_setattr(self, "command", defined_command(job, self.argv))
 
 
 ANSWERS: Answers = {

@@ -1,7 +1,7 @@
 """The texts that say what a pending task waits for, and the kind of each wait.
 
-The state stores only the text, and members before 0.9.0 send nothing else. So a text's kind is derived here
-and nowhere else, and these phrases never change.
+The state stores only the text. So a text's kind is derived here and nowhere else, and these phrases never
+change. Only queries use the kind.
 """
 
 from __future__ import annotations

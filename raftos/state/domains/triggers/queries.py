@@ -12,7 +12,7 @@ from raftos.common.cron import next_occurrence
 from raftos.errors import InvalidInput, NotFound
 from raftos.state.clock import wall_of
 from raftos.state.domains.tasks import waits
-from raftos.state.domains.tasks.spec import Spec
+from raftos.state.domains.tasks.spec import Spec, defined_command, job_of
 from raftos.state.domains.triggers import records, runs
 from raftos.state.domains.triggers.records import TriggerRecord
 from raftos.state.domains.triggers.types import (
@@ -89,6 +89,7 @@ def show_trigger(db: sqlite3.Connection, query: ShowTrigger) -> TriggerDetail:
     return TriggerDetail(
         **asdict(_summary(db, record)),
         spec=replace(spec, env={}),
+        command=defined_command(job_of(spec), spec.argv),
         env=sorted(spec.env),
         count=record.settings.count,
         priority=record.settings.priority,

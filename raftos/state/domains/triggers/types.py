@@ -192,6 +192,9 @@ class TriggerDetail(Trigger, frozen=True, kw_only=True):
     count: int | None
     priority: int
     runs: list[TriggerRun]
+    command: Annotated[
+        tuple[str, ...], described("The command as its user has written it, without a job's launcher.")
+    ] = ()
 
 
 class Triggers(msgspec.Struct, frozen=True):

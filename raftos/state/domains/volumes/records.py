@@ -17,7 +17,7 @@ _SAVE = "REPLACE INTO volume_paths (directory, path, replaces) VALUES (?, ?, ?)"
 def root_of(db: sqlite3.Connection, node: str) -> str:
     """Return the directory in which a node keeps its volumes.
 
-    It is empty for a node before 0.6.0, which neither links paths nor encrypts moves.
+    It is empty for a node that has not reported one, and so neither links paths nor encrypts moves.
     """
     return agent.labels.get(VOLUME_ROOT, "") if (agent := find_agent(db, node)) else ""
 

@@ -59,10 +59,7 @@ async function saveEdit(draft) {
     throw new Error(`#${sequence} was changed meanwhile. Save again to replace it.`);
   }
   const edit = { room, sequence, text, sender };
-  await commandAs(sender, "chat/edit", { ...edit, expect: current?.text }).catch((error) => {
-    if (error.code !== "not_enabled") throw error;
-    return commandAs(sender, "chat/edit", edit); // During a rolling upgrade, only the read above checks.
-  });
+  await commandAs(sender, "chat/edit", { ...edit, expect: current?.text });
   if (editDraft(room) === draft) remove(draft);
 }
 

@@ -5,7 +5,6 @@ import { command, may, me, query } from "../live.js";
 
 // As in raftos/client/flows.
 const EMPTY_JOB = "0aa1171c522c8be2a201f975f0a77b69088795787acb40fbede29c4ecfdd2876";
-const DRIVE = ["sh", "-c", 'exec "$RAFTOS_JOB_CLI" flow drive "$@"', "sh"];
 const RECORD_TTL_MS = 30 * 86_400_000;
 
 export const isOpen = (task) => ["pending", "assigned", "running"].includes(task?.state);
@@ -52,10 +51,10 @@ async function retry(run, steps) {
   const [secrets, secret_files] = [run.driver.secrets, run.driver.secret_files].map((named) =>
     Object.fromEntries(Object.values(named).map((name, at) => [`FLOW_SECRET_${at}`, name])),
   );
-  const job = `/.jobs/${run.path.split("/")[0]}/staged/${EMPTY_JOB}`;
-  const argv = ["raftos-job", job, ...DRIVE, `--retry-except=${retried}`, "--", run.id];
+  const manifest = `/.jobs/${run.path.split("/")[0]}/staged/${EMPTY_JOB}`;
+  const job = { manifest, role: "flow_driver", run: run.id, retried };
   const placement = { needs: { cpu: 0 }, where: { cli: "yes", launcher: "yes" }, lost_after_ms: 300_000 };
-  const spec = { argv, access: "user", secrets, secret_files, ...placement };
+  const spec = { argv: [], job, access: "user", secrets, secret_files, ...placement };
   await command("tasks/submit", { spec, name: driversOf(run).name });
 }
 

@@ -2,7 +2,7 @@
 
 import { Editor, Field, Form, Remove, entriesOf, useAction } from "../form.js";
 import { amount, html, lasted, to } from "../lib.js";
-import { command, commandIf, query, useAnswer } from "../live.js";
+import { command, useAnswer } from "../live.js";
 import { ResultTable } from "../table.js";
 
 const BUILT_IN = ["unrestricted", "personal"];
@@ -68,16 +68,12 @@ export function Policies({ rest: [chosen] }) {
 
 function PolicyForm({ chosen, action, base, shown, conflict, onInput }) {
   const save = async ({ name = chosen, read, write, rate }) => {
-    const isUnchanged = async () => {
-      const { items } = await query("access/policies", { consistency: "linearizable" });
-      return JSON.stringify(contentsOf(items.find((each) => each.name === name))) === JSON.stringify(base);
-    };
     const contents = {
       read: grantsOf(read, shown?.read),
       write: grantsOf(write, shown?.write),
       rate: Number(rate) || null,
     };
-    await commandIf("access/set_policy", { name, ...contents }, { expect: base }, isUnchanged);
+    await command("access/set_policy", { name, ...contents, expect: base });
     location.hash = to("policies");
     return `Saved the policy ${name}.`;
   };

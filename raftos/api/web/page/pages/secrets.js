@@ -2,7 +2,7 @@
 
 import { Field, Form, Remove, useAction } from "../form.js";
 import { date, html, useEffect, useFilter, useState } from "../lib.js";
-import { command, commandIf, may, query, useAnswer } from "../live.js";
+import { command, may, query, useAnswer } from "../live.js";
 import { Filter, Pager, ResultTable } from "../table.js";
 
 const MAX_BYTES = 64 * 1024;
@@ -26,19 +26,10 @@ export function Secrets({ rest: [chosen = ""] }) {
 
   const save = async ({ name, value, file }) => {
     const value_base64 = await encodedValue(value, file);
-    const storedVersion = async () => {
-      const { items } = await query("secrets/list", { prefix: name, limit: 1, consistency: "linearizable" });
-      return items[0]?.name === name ? items[0].version : 0;
-    };
-    const expect_version = await storedVersion();
+    const { items } = await query("secrets/list", { prefix: name, limit: 1, consistency: "linearizable" });
+    const expect_version = items[0]?.name === name ? items[0].version : 0;
     if (expect_version && !confirm(`Replace the secret ${name}? Its current value is lost.`)) return null;
-    const isUnchanged = async () => (await storedVersion()) === expect_version;
-    const { version } = await commandIf(
-      "secrets/set",
-      { name, value_base64 },
-      { expect_version },
-      isUnchanged,
-    );
+    const { version } = await command("secrets/set", { name, value_base64, expect_version });
     return `Stored version ${version} of ${name}.${version > 1 ? " Services keep the old value until they restart." : ""}`;
   };
   // A password field would silently drop the line breaks of a pasted key.

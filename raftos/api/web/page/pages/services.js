@@ -1,6 +1,6 @@
 // Services: instances, health, definition, rollout progress and scaling.
 
-import { Back, Command, Empty, Said, Split, amount, bytes, clock, html, ownCommand, percent, shell, to, typed, useState } from "../lib.js";
+import { Back, Command, Empty, Said, Split, amount, bytes, clock, html, percent, shell, to, typed, useState } from "../lib.js";
 import { command, may, useAnswer } from "../live.js";
 import { LogOfTasks } from "../log.js";
 import { Table } from "../table.js";
@@ -81,7 +81,7 @@ function Definition({ service }) {
   const changeLine = ({ field, old, new: next }) => html`<p><code>${field}: ${valueText(field, old)} → ${valueText(field, next)}</code></p>`;
   const versionColumns = {
     Version: ({ version }) => (version === service.version ? `${version} (current)` : version),
-    Command: ({ spec }) => html`<code>${ownCommand(typed(spec.argv))}</code>`,
+    Command: ({ command }) => html`<code>${typed(command)}</code>`,
     Changes: ({ version }) => answer?.items.find((each) => each.previous && each.version === version)?.changes.map(changeLine),
   };
   return html`

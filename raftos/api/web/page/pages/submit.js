@@ -6,7 +6,7 @@ import { allowLeaving, useLeaveQuestion } from "../unsaved.js";
 import { ownManifest } from "./job-files.js";
 
 const MAX_COUNT = 1000;
-const BLANK = { spec: { argv: [] }, env: [], items: [], count: null };
+const BLANK = { spec: {}, program: [], env: [], items: [], count: null };
 
 const newKey = () => `dashboard-${crypto.getRandomValues(new BigUint64Array(1))[0].toString(16)}`;
 
@@ -38,11 +38,9 @@ export function Submit({ from = BLANK }) {
   const [said, setSaid] = useState(null), [edited, setEdited] = useState(false), [isDirty, setDirty] = useState(false), [busy, setBusy] = useState(false);
   useLeaveQuestion(isDirty ? "Discard the command that you have not run?" : null);
   const key = useRef(null); // Kept until the form changes, so that a retry after a lost response submits once.
-  const { spec: { argv, needs: { cpu = 1000, ...needs } = {}, where: { node, ...where } = {}, ...spec }, env, items, count, ...options } = from;
-  // A job's launcher and manifest fetch its files and libraries, so they stay in front of an edited command.
-  const launcher = argv[0] === "raftos-job" ? argv.slice(0, 2) : [];
+  const { spec: { argv: _, job, needs: { cpu = 1000, ...needs } = {}, where: { node, ...where } = {}, ...spec }, program, env, items, count, ...options } = from;
   // `raftos run` sets this itself, so the user cannot know its value.
-  const [ownEnv] = useState(() => ({ RAFTOS_JOB_SECRET: launcher.length && options.together ? randomSecret() : null }));
+  const [ownEnv] = useState(() => ({ RAFTOS_JOB_SECRET: job && options.together ? randomSecret() : null }));
   const isOwn = (name) => Object.hasOwn(ownEnv, name) && Boolean(ownEnv[name]);
   const go = async (event) => {
     event.preventDefault();
@@ -52,15 +50,16 @@ export function Submit({ from = BLANK }) {
     try {
       const other = optionsOf(form.get("options"));
       if (edited && !form.get("line").trim()) throw new Error("Enter a command.");
-      const program = edited ? ["sh", "-c", form.get("line")] : argv.slice(launcher.length);
-      const ownLauncher = launcher.length ? [launcher[0], await ownManifest(launcher[1], spec.env ?? {})] : [];
+      const argv = edited ? ["sh", "-c", form.get("line")] : program;
+      const ownJob = job && { job: { ...job, manifest: await ownManifest(job.manifest, spec.env ?? {}) } };
       const done = await command("tasks/submit", {
         key: key.current ??= newKey(),
         ...other,
         ...(items.length ? { items } : size > 1 || count ? { count: size } : {}),
         spec: {
           ...other.spec,
-          argv: [...ownLauncher, ...program],
+          argv,
+          ...ownJob,
           env: { ...Object.fromEntries(env.map((name) => [name, isOwn(name) ? ownEnv[name] : form.get(`env.${name}`)])), ...other.spec?.env },
           needs: { ...other.spec?.needs, cpu: Math.round(Number(form.get("cpu")) * 1000) },
           where: { ...other.spec?.where, ...(nodeName ? { node: nodeName } : {}) },
@@ -74,13 +73,13 @@ export function Submit({ from = BLANK }) {
     setBusy(false);
   };
   // An edited command runs in a shell, which would execute the items that replace its placeholders.
-  const fixed = items.length > 0;
+  const fixed = items.length > 0 || Boolean(job?.role?.endsWith("_driver"));
   const index = spec.env?.RAFTOS_TASK_INDEX;
   return html`
     <form class="card pane form" onSubmit=${go} onInput=${() => { key.current = null; setDirty(true); }}>
       <header><${Back} page="tasks" /><h2>Run a command</h2></header>
-      <label><span>Command</span><textarea name="line" rows="2" required autofocus spellcheck="false" readonly=${fixed} placeholder="python3 train.py" defaultValue=${typed(argv.slice(launcher.length))} onInput=${() => setEdited(true)}></textarea>
-        <small>${fixed ? "Runs once for each of the original items." : "In shell syntax."}</small></label>
+      <label><span>Command</span><textarea name="line" rows="2" required autofocus spellcheck="false" readonly=${fixed} placeholder="python3 train.py" defaultValue=${typed(program)} onInput=${() => setEdited(true)}></textarea>
+        <small>${items.length ? "Runs once for each of the original items." : fixed ? "Submits the original work." : "In shell syntax."}</small></label>
       <label><span>Number of tasks</span><input name="count" type="number" required min="1" max=${MAX_COUNT} readonly=${fixed || Boolean(index)} defaultValue=${count ?? 1} /><small>${index ? `It keeps the index ${index}` : "Each task gets its index"} in RAFTOS_TASK_INDEX.</small></label>
       <label><span>Cores</span><input name="cpu" type="number" required min="0" step="any" defaultValue=${cpu / 1000} /></label>
       <label><span>Node</span><input name="node" placeholder="any node" defaultValue=${node} /></label>

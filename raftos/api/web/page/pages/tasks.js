@@ -128,20 +128,20 @@ function Task({ id }) {
     }
     setBusy(false);
   };
-  const parent = { service: "services", trigger: "triggers" }[task.kind], [array] = id.split("."), isJob = task.argv[0] === "raftos-job";
+  const parent = { service: "services", trigger: "triggers" }[task.kind], [array] = id.split("."), isJob = Boolean(task.job);
   const facts = [
     ["Kind", parent ? html`<a href=${to(parent, task.name)}>${task.kind} ${task.name}</a>` : task.kind],
     ["Array", array === id ? null : html`<a href=${to("tasks", array)}>${array}</a>`],
     ["Node", task.node && html`<a href=${to("nodes", task.node)}>${task.node}</a>`], ["Attempt", task.attempt || null],
     ["Exit code", task.exit_code], ["Ran", task.usage && lasted(task.usage.wall_ms ?? 0)], ["Submitted", `${since(task.created_ms)}${task.owner ? ` by ${task.owner}` : ""}`],
     ["Requested", Object.entries(task.needs).map(([name, value]) => `${amount(name, value)}${name === "cpu" ? "" : ` ${name}`}`).join(", ")],
-    ["Node labels", labels(task.where) || null], ["Priority", task.priority], ["Item", task.item], ["Cancelled by", task.cancelled_by],
+    ["Node labels", labels(task.where) || null], ["Priority", task.priority], ["Item", task.item], ["Each file", task.job?.each_file], ["Output to", task.output_to], ["Notify", task.notify], ["Cancelled by", task.cancelled_by],
     ["CPU time", task.usage && lasted(task.usage.cpu_ms ?? 0)], ["Peak memory", task.usage && bytes(task.usage.peak_memory)],
   ].filter(([, fact]) => fact != null);
   return html`
     <section class="card pane">
       <header><${Back} page="tasks" /><${State} state=${task.state} /><h2>${task.name} <small>${id}</small></h2><small>${task.state}</small></header>
-      <p><${Command}>${typed(task.argv.slice(isJob ? 2 : 0))}<//></p>
+      <p><${Command}>${typed(task.command)}<//></p>
       <dl class="facts">${facts.map(([label, fact]) => html`<div><dt>${label}</dt><dd>${fact}</dd></div>`)}</dl>
       ${task.waits_for && html`<p class="hint">Waiting for: ${task.waits_for}</p>`}
       ${task.reason && html`<p class=${task.state === "failed" ? "problem" : "hint"}>${task.reason}</p>`}
@@ -155,7 +155,7 @@ function Task({ id }) {
       <${Said} said=${said} />
       <footer>
         ${may("user") && OPEN.has(task.state) && html`<button class="quiet danger" onClick=${() => confirm(`Cancel task ${id} and stop its processes?`) && act("cancel")()}>Cancel</button>`}
-        ${task.kind === "step" && isJob && html`<a class="quiet" href=${to("flows", `${task.argv[1].split("/")[2]}/${task.key.slice(5, 21)}`)}>Open the flow</a>`}
+        ${task.kind === "step" && isJob && html`<a class="quiet" href=${to("flows", `${task.job.manifest.split("/")[2]}/${task.key.slice(5, 21)}`)}>Open the flow</a>`}
         ${may("user") && ["failed", "cancelled"].includes(task.state) && !["service", "session"].includes(task.kind) && html`<button class="quiet" disabled=${busy} onClick=${act("retry")}>${task.kind === "step" ? "Run only this step again" : "Run again"}</button>`}
         ${may("user") && html`<a class="quiet" href=${task.kind === "session" ? to("sessions", id) : to("tasks", id, "copy")}>Run another like it</a>`}
         <span class="grow"></span><${Command}>${shell("raftos logs -f", id)}<//>
@@ -188,16 +188,16 @@ function Parts({ id, hasFailed }) {
     <${Pager} key=${state} position=${cursor} next=${answer?.cursor} set=${(next) => setPaged({ state, cursor: next })} />`;
 }
 
-const runFolder = (id, argv) => [...argv[1].split("/").slice(1, -2), "runs", id.split(".")[0]];
+const runFolder = (id, job) => [...job.manifest.split("/").slice(1, -2), "runs", id.split(".")[0]];
 
-function ArrayOutputs({ task: { id, argv } }) {
-  const folder = runFolder(id, argv), { answer } = useAnswer("files/stat", { path: `/${folder.join("/")}` }, "tasks.ended");
+function ArrayOutputs({ task: { id, job } }) {
+  const folder = runFolder(id, job), { answer } = useAnswer("files/stat", { path: `/${folder.join("/")}` }, "tasks.ended");
   return answer && html`<h3><a href=${to("files", ...folder)}>Output files</a></h3>`;
 }
 
 /** The files that a job's last attempt stored. */
-function Outputs({ task: { id, attempt, argv } }) {
-  const folder = [...runFolder(id, argv), id, attempt, "output"], [after, setAfter] = useState(null);
+function Outputs({ task: { id, attempt, job } }) {
+  const folder = [...runFolder(id, job), id, attempt, "output"], [after, setAfter] = useState(null);
   const { answer } = useAnswer("files/list", { path: `/${folder.join("/")}`, after, limit: MAX_FILES }, "files.");
   return answer?.items.length > 0 && html`
     <h3><a href=${to("files", ...folder)}>Output files</a></h3>

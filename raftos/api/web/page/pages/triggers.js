@@ -1,6 +1,6 @@
 // Triggers with their next and last runs. Their times are wall-clock times, shown in the trigger's zone.
 
-import { Command, html, number, ownCommand, shell, to, typed, useState } from "../lib.js";
+import { Command, html, number, shell, to, typed, useState } from "../lib.js";
 import { command, may, useAnswer } from "../live.js";
 import { LogOfTasks } from "../log.js";
 import { ResultTable, Table } from "../table.js";
@@ -44,7 +44,7 @@ function Trigger({ name }) {
     <button class="button" onClick=${() => command(`triggers/${verb}`, { name }).then(() => setRefusal(), (error) => setRefusal(error.message))}>${label}</button>`;
   const facts = trigger && {
     State: trigger.state, When: when(trigger.source), "Next run": date(trigger.next_ms, trigger.source.zone), Owner: trigger.owner, Overlap: trigger.overlap,
-    Runs: `${number(trigger.fired)} submitted, ${trigger.queued} queued, ${number(trigger.skipped)} skipped`, Command: html`<code>${ownCommand(typed(trigger.spec.argv))}</code>`,
+    Runs: `${number(trigger.fired)} submitted, ${trigger.queued} queued, ${number(trigger.skipped)} skipped`, Command: html`<code>${typed(trigger.command)}</code>`,
   };
   return html`
     <section class="card">

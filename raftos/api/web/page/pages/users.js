@@ -2,7 +2,7 @@
 
 import { Editor, Field, Form, Remove, RoleField, entriesOf, useAction } from "../form.js";
 import { html, to } from "../lib.js";
-import { command, commandIf, query, useAnswer } from "../live.js";
+import { command, query, useAnswer } from "../live.js";
 import { ResultTable } from "../table.js";
 import { operatorNote, policiesText, withheldNote } from "./access-notes.js";
 
@@ -52,12 +52,6 @@ export function Users({ rest: [chosen] }) {
 
 function UserForm({ chosen, action, base, shown, conflict, onInput }) {
   const save = async ({ name, role, password, logout, ...values }) => {
-    const isUnchanged = async () => {
-      const read = (list) => query(`access/${list}`, { consistency: "linearizable" });
-      return (
-        JSON.stringify(rightsOf(await read("users"), await read("policies"), name)) === JSON.stringify(base)
-      );
-    };
     const wanted = entriesOf(values.policies, ",");
     const isChanged =
       Boolean(password) && !(await command("access/check_password", { name, password })).is_current;
@@ -68,7 +62,7 @@ function UserForm({ chosen, action, base, shown, conflict, onInput }) {
       policies: wanted.join() === (base?.policies ?? []).join() ? undefined : wanted,
       logout: logout || isChanged ? true : undefined,
     };
-    const saved = await commandIf("access/put_user", user, { expect: base }, isUnchanged);
+    const saved = await command("access/put_user", { ...user, expect: base });
     const withheld = await withheldNote(name);
     location.hash = to("users");
     const disabled = saved.is_disabled && `${name} stays disabled until you run raftos user enable.`;
