@@ -38,6 +38,8 @@ def test_second_user_of_a_key_gets_one_task_of_their_own(tmp_path):
         {"env": {"DAY": "tue"}},
         {"env": {}},
         {"env": {"DAY": "mon", "RAFTOS_CONTEXT": "other"}},
+        {"env": {"DAY": "mon", "RAFTOS_TRIGGER_TIME": "2027-01-05T03:00:00Z"}},
+        {"env": {"DAY": "mon", "RAFTOS_JOB_NUMBER": "2"}},
         {"cwd": "/b"},
         {"secrets": {"KEY": "b"}},
         {"secret_files": {"key": "b"}},

@@ -6,20 +6,29 @@ Stored logs depend on these rules: a change needs a feature level.
 
 from __future__ import annotations
 
-import re
 import sqlite3
 
 from raftos.state.command import Rejected
 from raftos.state.domains.tasks.lifecycle import decode_kept
 from raftos.state.domains.tasks.spec import Spec
 
-_GENERATED = re.compile(r"RAFTOS_(JOB|FLOW|TRIGGER|GIT)_.*|TRACEPARENT")
-"""The variables that clients add. Some, such as a group's secret, differ in each submission."""
+_GENERATED = frozenset(
+    {
+        "RAFTOS_FLOW_AFTER",
+        "RAFTOS_FLOW_REUSED",
+        "RAFTOS_GIT_COMMIT",
+        "RAFTOS_JOB_ORDER",
+        "RAFTOS_JOB_REUSES",
+        "RAFTOS_JOB_SECRET",
+        "TRACEPARENT",
+    }
+)
+"""The variables that clients add, and that can differ in a true repeat, as a group's secret does."""
 
 
 def _inputs_of(spec: Spec) -> dict[str, object]:
     """Return what determines a task's result, by the words with which an error reports a difference."""
-    variables = {name: value for name, value in spec.env.items() if not _GENERATED.fullmatch(name)}
+    variables = {name: value for name, value in spec.env.items() if name not in _GENERATED}
     return {
         "a different command, script or inputs": (spec.argv, spec.image),
         "different variables": variables,
