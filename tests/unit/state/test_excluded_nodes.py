@@ -58,6 +58,11 @@ def test_trigger_from_before_the_upgrade_still_fires(feeder):
     assert len(feeder.ask(List()).items) == 1
 
 
+def test_step_of_a_flow_from_before_the_upgrade_is_still_submitted(cluster):
+    cluster.ok(Submit(excluding("gone"), key=f"flow/{'a' * 64}/train/0"))
+    assert rejection_code(cluster, Submit(excluding("gone"), key="train")) == "invalid"
+
+
 def test_earlier_level_replays_as_released(feeder):
     enabled(feeder.machine, REFUSALS_SINCE - 1)
     add_and_remove(feeder, "agent")

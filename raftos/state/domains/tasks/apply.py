@@ -28,7 +28,7 @@ from raftos.state.domain import Context, deposed
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.agents.former_names import exclusion_rejection
-from raftos.state.domains.tasks import cause_rows, notices
+from raftos.state.domains.tasks import cause_rows, notices, parts
 from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.tasks.causes import UNREACHABLE, Cause, classify
 from raftos.state.domains.tasks.defaults import KEEPS_LOGS, PAUSES, PREEMPTIBLE
@@ -136,7 +136,9 @@ def apply_submit(
     if rejected := notices.room_rejection(db, origin, command.spec.notify):
         return rejected
     # A stored definition keeps running, even if the node that it excludes is no longer known.
-    excluded = () if is_triggered or service else command.spec.exclude_nodes
+    # That includes a flow, whose steps the client checks before it stores them.
+    is_stored = is_triggered or service is not None or parts.is_step(key)
+    excluded = () if is_stored else command.spec.exclude_nodes
     if rejected := exclusion_rejection(db, excluded, context.level):
         return rejected
     admission = Admission(db, origin, context.level)

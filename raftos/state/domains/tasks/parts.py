@@ -75,6 +75,11 @@ def _flow_of(kept: StoredSubmission, key: str | None) -> str | None:
     return run_of(kept.spec)
 
 
+def is_step(key: str | None) -> bool:
+    """Whether a key is that of a flow's step."""
+    return _STEP_KEY.match(key or "") is not None
+
+
 def replaces_step(key: str | None) -> bool:
     """Whether a key is that of a step that `flow retry` submits again."""
     found = _STEP_KEY.match(key or "")
