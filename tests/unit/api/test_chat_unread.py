@@ -152,6 +152,21 @@ def test_mentions_span_pages_and_only_readable_rooms(tmp_path, monkeypatch):
     run(tmp_path, scenario)
 
 
+def test_counts_do_not_reveal_which_write_was_in_a_hidden_room(tmp_path):
+    async def scenario(api, admin):
+        for room in ("own", "secret"):
+            await admin.chat.create(room)
+        await admin.chat.send("own", "hello")
+        token = await restricted_token(admin, read=["chat:own"])
+        hidden = await admin.chat.send("secret", "hello")
+        await admin.kv.put("other", "write")
+        async with client_of(api, token.token) as bot:
+            [own] = await bot.chat.unread_counts()
+        assert own.revision > hidden.revision
+
+    run(tmp_path, scenario)
+
+
 def test_search_filters_reach_past_the_first_candidates(tmp_path, monkeypatch):
     monkeypatch.setattr(queries, "MAX_ROWS", 3)
 

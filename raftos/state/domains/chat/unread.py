@@ -35,12 +35,8 @@ LEFT JOIN chat_markers ON chat_markers.room = number AND reader = ?
 WHERE last > max(trimmed, ifnull(sequence, 0)) {} ORDER BY chat_rooms.room
 """
 _EDITED_TEXT = "SELECT text FROM chat_messages WHERE room = ? AND sequence = ? AND sender <> ?"
-_REVISION = """
-SELECT max(
-    ifnull((SELECT max(revision) FROM chat_messages), 0),
-    ifnull((SELECT max(changed) FROM chat_messages WHERE changed IS NOT NULL), 0)
-)
-"""
+_REVISION = "SELECT revision FROM machine"
+"""The cluster's, because that of the newest message would reveal activity in hidden rooms."""
 
 
 def _mentions(db: sqlite3.Connection, room: int, after: int, name: str) -> Iterator[tuple[int, int]]:
