@@ -142,6 +142,29 @@ def test_messages_edits_and_redactions_appear_once_and_in_order() -> None:
 
 
 @pytest.mark.usefixtures("cluster")
+@pytest.mark.parametrize("key", ["u", "m"])
+def test_mention_that_is_edited_into_a_read_message_is_flagged(key: str) -> None:
+
+    async def is_all_read(screen: Screen) -> bool:
+        return not await screen.chat.unread_counts(reader="ada")
+
+    async def scenario(screen: Screen) -> None:
+        await screen.chat.create("ops")
+        await screen.chat.send_many("ops", [f"line {number}." for number in range(1, 300)], sender="bob")
+        await screen.chat.mark_read("ops", 299, reader="ada")
+        await screen.chat.edit("ops", 2, "look, @ada", sender="bob")
+        await screen.until(lambda text: bool(re.search(r"(?m)^\W*ops +1\b", text)), "count")
+        await screen.press("alt+down")
+        await screen.shows("line 299.", "an edit of message 2 mentions you")
+        await screen.press("up", key)
+        await screen.shows("look, @ada" if key == "u" else "line 299.")
+        await screen.hides("mentions you")
+        await screen.settled(lambda: is_all_read(screen))
+
+    run_scenario(scenario)
+
+
+@pytest.mark.usefixtures("cluster")
 def test_room_shows_unread_count_until_opened() -> None:
 
     async def scenario(screen: Screen) -> None:

@@ -205,6 +205,8 @@ class Chat(App[Exception]):
         if self._notice:
             return self._notice
         room = self.model.room
+        if room is not None and room.edited:
+            return Text(f"an edit of message {room.edited[0]} mentions you; Up, u goes there", looks.WARNING)
         if room is not None and room.archived:
             return Text("archived: this room is read-only", style=looks.WARNING)
         if room is not None and room.unread and self.messages.is_past(room.first_unread):
@@ -348,9 +350,21 @@ class Chat(App[Exception]):
     def catch_up(self, request: Messages.CaughtUp) -> None:
         """Go to the room's first unread message, after counting all as seen if the user asks for that."""
         room = self.model.room
-        if room is not None:
-            room.seen = room.last if request.skips else room.seen
+        if room is None:
+            return
+        if request.skips:
+            room.seen = room.last
+            self.attempt(self.session.mark_edited(room.name, room.edited))
             self.open(room.name)
+        elif room.edited:
+            self.attempt(self._open_edited(room.name, room.edited[0]))
+        else:
+            self.open(room.name)
+
+    async def _open_edited(self, room: str, sequence: int) -> None:
+        """Show a message into which a mention was edited, and then mark it as read."""
+        await self._open(room, sequence)
+        await self.session.mark_edited(room, [sequence])
 
     # Actions on the selected message.
 

@@ -43,6 +43,8 @@ class Room(msgspec.Struct):
     read: int | None = None
     seen: int = 0
     """The user has seen all unread messages up to this one, though the marker may not have moved yet."""
+    edited: tuple[int, ...] = ()
+    """The read messages into which a mention of the user was edited."""
 
     @property
     def first_unread(self) -> int:
@@ -51,6 +53,11 @@ class Room(msgspec.Struct):
     @property
     def unread(self) -> int:
         return 0 if self.read is None else max(0, self.last + 1 - self.first_unread)
+
+    @property
+    def missed(self) -> int:
+        """The number of messages that are unread, or have a new mention."""
+        return self.unread + len(self.edited)
 
 
 class Outgoing(msgspec.Struct, eq=False):
@@ -126,6 +133,8 @@ class Model:
         """Whether the terminal has focus; true if the terminal does not report focus."""
         self.stale: set[int] = set()
         """Sequence numbers of cached messages that have changed and must be fetched again."""
+        self.has_stale_mentions = False
+        """Whether the rooms' `edited` may have changed, and must be fetched again."""
         self._numbers = count(1)
         self._own: set[tuple[str, int]] = set()
         """(room, sequence) of this client's delivered messages, so that none is taken for a pending one."""
@@ -146,6 +155,7 @@ class Model:
             if known:
                 listed[info.room].read = known.read
                 listed[info.room].seen = known.seen
+                listed[info.room].edited = known.edited
         self.rooms = listed
 
     def read_up_to(self, room: str, sequence: int) -> None:
@@ -167,7 +177,7 @@ class Model:
 
     def first_choice(self) -> str | None:
         """Return the room to open at startup: the first with unread messages, otherwise the first."""
-        ranked = sorted(self.listed(), key=lambda room: (room.archived, not room.unread))
+        ranked = sorted(self.listed(), key=lambda room: (room.archived, not room.missed))
         return ranked[0].name if ranked else None
 
     # Applying chat events from the cluster.
@@ -187,14 +197,17 @@ class Model:
                     self.append([msgspec.convert(fields["message"], Message)], room.last)
             case "chat.edited" | "chat.redacted":
                 self._invalidate(room, fields["sequence"])
+                self.has_stale_mentions = True
             case "chat.marked" if fields["reader"] == self.user:
                 room.read = fields["sequence"]
+                self.has_stale_mentions |= bool(room.edited)
                 if not room.read:  # The marker was removed.
                     room.seen = 0
             case "chat.archived" | "chat.reopened":
                 room.archived = event.type == "chat.archived"
             case "chat.trimmed":
                 self._trim(room, fields["first"])
+                self.has_stale_mentions |= bool(room.edited)
             case _:
                 pass
 

@@ -284,7 +284,7 @@ class Rooms(OptionList):
         """Redraw the rooms that have changed in the model."""
         opened = self._model.window.room if self._model.window else None
         rooms = self._model.listed()
-        shown = [(room.name, room.archived, room.unread, room.name == opened) for room in rooms]
+        shown = [(room.name, room.archived, room.missed, room.name == opened) for room in rooms]
         if [name for name, *_ in shown] == [name for name, *_ in self._shown]:
             for at, room in enumerate(rooms):
                 if shown[at] != self._shown[at]:
@@ -309,13 +309,13 @@ class Rooms(OptionList):
     def _prompt(self, room: Room, opened: str | None) -> Text:
         """Format a room's line, with its unread count."""
         width = max(self.scrollable_content_region.width - 2, 10)
-        count = _count(room.unread) if room.name != opened else ""
+        count = _count(room.missed) if room.name != opened else ""
         if room.name == opened:
             style = f"bold {looks.ACCENT}"
         elif room.archived:
             style = f"italic {looks.FAINT}"
         else:
-            style = f"bold {looks.PLAIN}" if room.unread else looks.DIM
+            style = f"bold {looks.PLAIN}" if room.missed else looks.DIM
         name = looks.clipped(Text(looks.one_line(room.name), style=style), width - len(count) - 1)
         gap = " " * (width - name.cell_len - len(count))
         return Text.assemble(name, gap, (count, f"bold {looks.WARNING}"), no_wrap=True)
