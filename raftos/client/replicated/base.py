@@ -59,6 +59,9 @@ class Replicated:
                 raise AttributeError(f"{type(self).__name__} has no field {name!r}; declare it with a type")
             vars(self)[name] = value
 
+    def __raftos_check_result__(self, call: Any, result: Any) -> None:
+        """Raise the error that a command's caller gets instead of its result. Only that replica calls it."""
+
     def __delattr__(self, name: str) -> None:
         raise AttributeError(f"the field {name!r} cannot be deleted")
 

@@ -5,17 +5,12 @@ Its logs outlive releases, so a change to a command or a limit needs a new versi
 
 from __future__ import annotations
 
-import hashlib
 import heapq
 import json
 from typing import Any
 
 from raftos.client.replicated.base import command, record_time_ms
-from raftos.client.replicated.work_queue_v2 import MAX_RETAINED_KEYS, WorkQueueV2
-from raftos.errors import Conflict
-
-ITEM_DIGEST_BYTES = 8
-"""A digest is compared with only one other, so a short one suffices, and keeps snapshots small."""
+from raftos.client.replicated.work_queue_v2 import MAX_RETAINED_KEYS, WorkQueueV2, differing_item, item_digest
 
 
 class WorkQueueV3(WorkQueueV2, version=3, previous=WorkQueueV2):
@@ -44,21 +39,18 @@ class WorkQueueV3(WorkQueueV2, version=3, previous=WorkQueueV2):
         last_id = self.last_id
         item_id = super().put(item, priority=priority, max_attempts=max_attempts, delay_s=delay_s, key=key)
         is_repeat = item_id <= last_id
-        if is_repeat and self._stored_digest(item_id) not in {None, _digest_of(item)}:
-            raise Conflict(
-                f"the key {key!r} belongs to item {item_id}, which differs; nothing was added, "
-                "so use another key"
-            )
+        if is_repeat and self._stored_digest(item_id) not in {None, item_digest(item)}:
+            raise differing_item(key, item_id)
         return item_id
 
     def _stored_digest(self, item_id: int) -> bytes | None:
         if item_id in self.entries:
-            return _digest_of(json.loads(self.entries[item_id].text))
+            return item_digest(json.loads(self.entries[item_id].text))
         return self.retained_digests.get(item_id)
 
     def _delete(self, item_id: int) -> None:
         if item_id in self.key_by_id:
-            self.retained_digests[item_id] = _digest_of(json.loads(self.entries[item_id].text))
+            self.retained_digests[item_id] = item_digest(json.loads(self.entries[item_id].text))
         super()._delete(item_id)
 
     def _expire_leases(self) -> None:
@@ -69,8 +61,3 @@ class WorkQueueV3(WorkQueueV2, version=3, previous=WorkQueueV2):
             del self.id_by_key[key]
             self.retained_digests.pop(item_id, None)
         super()._expire_leases()
-
-
-def _digest_of(item: Any) -> bytes:
-    """Digest a JSON value, regardless of the order of its objects' keys."""
-    return hashlib.sha256(json.dumps(item, sort_keys=True).encode()).digest()[:ITEM_DIGEST_BYTES]

@@ -52,3 +52,14 @@ async def test_upgrade_keeps_the_keys(tmp_path):
         assert await new.put("done", key="done") == 1
         with pytest.raises(Conflict):
             await new.put("other", key="waiting")
+
+
+async def test_version_2_rejects_another_item_while_the_first_is_queued(tmp_path):
+    async with two_processes(tmp_path) as (_, one, other):
+        first = await one.open("q", WorkQueueV2)
+        second = await other.open("q", WorkQueueV2)
+        await first.put({"pay": 10, "to": "ada"}, key="k")
+        assert await second.put({"to": "ada", "pay": 10}, key="k") == 1
+        with pytest.raises(Conflict, match="belongs to item 1"):
+            await second.put({"pay": 99, "to": "ada"}, key="k")
+        assert (await first.take()).item == {"pay": 10, "to": "ada"}
