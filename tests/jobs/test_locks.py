@@ -210,6 +210,22 @@ def test_requirements_that_contradict_the_project_are_rejected(submit):
     assert submit().exit_code == 2
 
 
+def test_pin_that_an_extra_index_shadows_runs_after_the_step_in_the_error(submit, printed, tmp_path):
+    for index, version in (("extra", "1"), ("main", "2")):
+        folder = tmp_path / index / "raftos-test-tool"
+        write_wheel(folder, "raftos_test_tool", version)
+        [wheel] = folder.iterdir()
+        (folder / "index.html").write_text(f'<a href="{wheel.name}">{wheel.name}</a>')
+    indexes = f"--index-url {(tmp_path / 'main').as_uri()}\n--extra-index-url {(tmp_path / 'extra').as_uri()}"
+    write({"requirements.txt": f"{indexes}\nraftos-test-tool==2"})
+    write({"a.py": "import importlib.metadata as m; print(m.version('raftos-test-tool'))"})
+    ran = submit()
+    assert ran.exit_code == 2
+    assert "uv.toml" in ran.stderr
+    write({"uv.toml": ran.stderr.partition("uv.toml")[0].split("`")[-2]})
+    assert printed() == "2"
+
+
 def test_local_package_outside_the_project_is_rejected(submit, monkeypatch):
     write_rates(1)
     write({"app/requirements.txt": f"rates @ {Path('lib').absolute().as_uri()}", "app/a.py": ""})

@@ -21,6 +21,8 @@ LOCK_S = 600
 UNUSED_S = 365 * 86_400
 """Long, because a lock that is resolved again can have other versions."""
 OLDEST_PYTHON = "3.11"
+_INDEX_STRATEGY_HINT = ' For a project, write `index-strategy = "unsafe-best-match"` into its uv.toml.'
+"""uv suggests an option that raftos does not have. The nodes read that file too."""
 _TRACEBACK = re.compile(r"(?m)^( *)Traceback \(most recent call last\):\n(\1 .*\n)*")
 
 
@@ -93,6 +95,8 @@ def run_uv(
         return str(done.stdout)
     except subprocess.CalledProcessError as error:
         message = " ".join(_TRACEBACK.sub("", error.stderr).split())
+        if "--index-strategy" in message:
+            message += _INDEX_STRATEGY_HINT
         raise InvalidInput(f"cannot resolve the dependencies of {subject}: {message}") from error
     except subprocess.TimeoutExpired as error:
         raise RaftosError(f"uv did not resolve the dependencies of {subject} within {LOCK_S} s") from error
