@@ -10,7 +10,7 @@ from raftos.client import AsyncClient
 from raftos.client.core import Core
 from raftos.errors import Conflict, InvalidInput, LimitReached
 from raftos.state.domains.tasks.spec import MAX_COUNT
-from raftos.state.domains.tasks.types import Extend
+from raftos.state.domains.tasks.types import Extend, Submitted
 from tests.waiting import until
 
 pytestmark = [pytest.mark.timeout(60), pytest.mark.usefixtures("cluster")]
@@ -64,6 +64,22 @@ async def test_array_that_is_closed_during_its_submission_raises(monkeypatch, ke
     async with AsyncClient() as client:
         with pytest.raises(Conflict, match="only 1,000 of 1,001 tasks"):
             await client.tasks.submit(["true"], count=MAX_COUNT + 1, key=key)
+
+
+async def test_array_whose_prerequisite_fails_is_not_reported_as_a_key_conflict(monkeypatch) -> None:
+    command = Core.command
+
+    async def close_first(core, request, *args, **options):
+        if isinstance(request, Extend):
+            await client.tasks.cancel(prerequisite.id)
+            return Submitted(request.id, MAX_COUNT)  # The array is closed before its tasks fail.
+        return await command(core, request, *args, **options)
+
+    monkeypatch.setattr(Core, "command", close_first)
+    async with AsyncClient() as client:
+        prerequisite = await client.tasks.submit(["true"])
+        with pytest.raises(Conflict, match="only 1,000 of 1,001 tasks"):
+            await client.tasks.submit(["true"], count=MAX_COUNT + 1, key="k", after=[prerequisite.id])
 
 
 async def test_key_of_a_whole_array_with_more_tasks_is_a_conflict() -> None:
