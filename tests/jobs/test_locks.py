@@ -205,6 +205,12 @@ def test_git_ignored_lock_is_used_unless_it_is_excluded(printed, monkeypatch, di
     assert printed("--exclude", "uv.lock") != "1.15.0"
 
 
+def test_pins_hold_if_another_tool_names_their_file(printed):
+    manifest = APP.format(["six"]) + '[tool.ruff]\nexclude = ["requirements.txt"]'
+    write({"pyproject.toml": manifest, "requirements.txt": "six==1.15.0", "a.py": SIX})
+    assert printed() == "1.15.0"
+
+
 def test_requirements_that_contradict_the_project_are_rejected(submit):
     write({"pyproject.toml": APP.format(["six>1.15.0"]), "requirements.txt": "six==1.15.0", "a.py": SIX})
     assert submit().exit_code == 2

@@ -152,8 +152,7 @@ class Project:
         if self._has(PYLOCK):
             return PYLOCK
         if self._has(REQUIREMENTS):
-            # A project may declare that file as its dependencies, and then uv reads it anyway.
-            return source if source == PYPROJECT and REQUIREMENTS in str(self._document) else REQUIREMENTS
+            return source if source == PYPROJECT and self._declares_requirements() else REQUIREMENTS
         if self._is_wanted(REQUIREMENTS):  # It is not added as a lock is, because it may have a password.
             raise InvalidInput(
                 f"{self.root / REQUIREMENTS} is git-ignored, so the job would not get its versions; run "
@@ -196,6 +195,13 @@ class Project:
         return isinstance(project, dict) and bool(
             project.get("dependencies") or "dependencies" in str(project.get("dynamic"))
         )
+
+    def _declares_requirements(self) -> bool:
+        """Whether the build backend takes the dependencies from `requirements.txt`, so that uv reads it."""
+        tools = self._document.get("tool", {})
+        of_setuptools = tools.get("setuptools", {}).get("dynamic", {}).get("dependencies")
+        of_hatch = tools.get("hatch", {}).get("metadata", {}).get("hooks")
+        return repr(REQUIREMENTS) in str([of_setuptools, of_hatch])
 
     @functools.cached_property
     def _document(self) -> dict[str, Any]:
@@ -261,7 +267,7 @@ class Project:
     def _warn_about_unused(self, source: str | None) -> None:
         """Warn of dependency files that are ignored in favour of `source`."""
         unused = [*_OTHER_SOURCES, REQUIREMENTS, *([] if source else [PYTHON, "setup.py"])]
-        if source == PYPROJECT and REQUIREMENTS in str(self._document):
+        if source == PYPROJECT and self._declares_requirements():
             unused.remove(REQUIREMENTS)
         if source in {PYLOCK, REQUIREMENTS}:
             unused.remove(PDM_LOCK)  # Its export is checked against it.
