@@ -211,6 +211,37 @@ def test_pins_hold_if_another_tool_names_their_file(printed):
     assert printed() == "1.15.0"
 
 
+@pytest.mark.parametrize(
+    "tables",
+    [
+        '[tool.uv]\ndev-dependencies = ["iniconfig"]',
+        '[dependency-groups]\ntest = ["iniconfig"]\n[tool.uv]\ndefault-groups = ["test"]',
+        '[dependency-groups]\ntest = ["iniconfig"]\n[tool.uv]\ndefault-groups = "all"',
+    ],
+    ids=["legacy", "named", "all"],
+)
+def test_default_groups_are_installed_beside_requirements(printed, tables):
+    write({"pyproject.toml": APP.format(["six"]) + tables, "requirements.txt": "six==1.15.0"})
+    write({"a.py": f"import iniconfig; {SIX}"})
+    assert printed() == "1.15.0"
+
+
+def test_package_of_an_explicit_index_never_comes_from_another(submit, printed, tmp_path):
+    folder = tmp_path / "own" / "six"
+    write_wheel(folder, "six", "1.15.0")
+    [wheel] = folder.iterdir()
+    with zipfile.ZipFile(wheel, "a") as archive:
+        archive.writestr("six.py", "__version__ = 'own'")
+    (folder / "index.html").write_text(f'<a href="{wheel.name}">{wheel.name}</a>')
+    index = f'[[tool.uv.index]]\nname = "own"\nurl = "{folder.parent.as_uri()}"\nexplicit = true'
+    manifest = APP.format(["six"]) + f'[tool.uv.sources]\nsix.index = "own"\n{index}'
+    write({"pyproject.toml": manifest, "requirements.txt": "six==1.15.0", "a.py": SIX})
+    ran = submit()
+    assert ran.exit_code == 2, ran.stdout
+    shell(f"{ran.stderr.split('`')[1]} -q --no-sync")
+    assert printed() == "own"
+
+
 def test_requirements_that_contradict_the_project_are_rejected(submit):
     write({"pyproject.toml": APP.format(["six>1.15.0"]), "requirements.txt": "six==1.15.0", "a.py": SIX})
     assert submit().exit_code == 2

@@ -13,6 +13,7 @@ PDM_LOCK = "pdm.lock"
 _REMEDIES = {
     PDM_LOCK: "run `pdm export -f pylock -o pylock.toml`",
     "Pipfile.lock": "run `pipenv requirements > requirements.txt`",
+    "requirements.lock": "copy it to requirements.txt",
     "pixi.lock": "list its Python packages in requirements.txt",
     "conda-lock.yml": "list its Python packages in requirements.txt",
 }

@@ -467,10 +467,10 @@ class Project:
         sources = [*filter(self._has, [REQUIREMENTS])]
         is_installed = False
         if self._declares_dependencies():
+            self._reject_explicit_indexes()
             sources.append(PYPROJECT)
             is_installed = self._is_package()
-            if "dev" in self._document.get("dependency-groups", ()):
-                options.append("--group=dev")
+            options += [f"--group={name}" for name in self._default_groups()]
         elif any(self.selection.extras):
             sources += [*filter(self._has, _BUILD_FILES)][:1]
             is_installed = any(map(self._has, _BUILD_FILES))
@@ -479,6 +479,24 @@ class Project:
         if not re.search(r"(?m)^--index-url ", compiled):  # uv does not repeat this option.
             compiled = f"--no-index\n{compiled}"
         return self._with_itself(compiled) if is_installed else compiled
+
+    def _reject_explicit_indexes(self) -> None:
+        """Raise InvalidInput if an index serves only chosen packages, which requirements cannot express."""
+        indexes = self._document.get("tool", {}).get("uv", {}).get("index", ())
+        if any(each.get("explicit") for each in indexes):
+            raise InvalidInput(
+                f"{self.root / PYPROJECT} has an explicit index, which a job can use only through {LOCK}; "
+                f"run `uv add -r {REQUIREMENTS}`, or give --exclude {REQUIREMENTS}"
+            )
+
+    def _default_groups(self) -> list[str]:
+        """Return the dependency groups that `uv run` installs."""
+        settings = self._document.get("tool", {}).get("uv", {})
+        groups = {*self._document.get("dependency-groups", ())}
+        if "dev-dependencies" in settings:
+            groups.add("dev")
+        chosen = settings.get("default-groups", groups & {"dev"})
+        return sorted(groups if chosen == "all" else chosen)
 
     def _oldest_python(self) -> str:
         """Return the oldest version that both raftos and the project's `requires-python` allow."""

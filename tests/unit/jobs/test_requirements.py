@@ -113,7 +113,9 @@ def test_unusable_pylock_is_rejected(lock, extras):
 
 @pytest.mark.usefixtures("project")
 @pytest.mark.parametrize("is_ignored", [False, True])
-@pytest.mark.parametrize("name", ["pdm.lock", "Pipfile.lock", "pixi.lock", "pylock.dev.toml"])
+@pytest.mark.parametrize(
+    "name", ["pdm.lock", "Pipfile.lock", "pixi.lock", "requirements.lock", "pylock.dev.toml"]
+)
 def test_foreign_lock_is_rejected_until_it_is_excluded(name, is_ignored):
     write({name: "", ".gitignore": name if is_ignored else ""})
     subprocess.run(["git", "init", "--quiet"], check=True)
