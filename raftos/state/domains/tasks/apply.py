@@ -135,11 +135,9 @@ def apply_submit(
         return rejected
     if rejected := notices.room_rejection(db, origin, command.spec.notify):
         return rejected
-    # A stored definition keeps running, even if the node that it excludes is no longer known.
-    # That includes a flow, whose steps the client checks before it stores them.
+    # Stored work keeps running, even if its excluded node is unknown. The client has checked a flow's steps.
     is_stored = is_triggered or service is not None or parts.is_step(key)
-    excluded = () if is_stored else command.spec.exclude_nodes
-    if rejected := exclusion_rejection(db, excluded, context.level):
+    if not is_stored and (rejected := exclusion_rejection(db, command.spec.exclude_nodes, context.level)):
         return rejected
     admission = Admission(db, origin, context.level)
     # The planner decides how many instances a service has. Those over a limit stay pending, and say why.
