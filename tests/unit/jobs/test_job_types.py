@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from raftos.client.flows.drivers import EMPTY_JOB
 from raftos.errors import InvalidInput
 from raftos.levels import JOB_TYPES_SINCE
+from raftos.state.domains.services import PutService
 from raftos.state.domains.tasks import Job, Spec, Submit, agent_level, job_of, with_launcher
 from raftos.state.domains.tasks.job_commands import EMPTY_MANIFEST_SHA256, encode
 
@@ -60,3 +61,21 @@ def test_member_completes_the_command_and_lower_levels_decode_the_same_job(job, 
 def test_role_that_the_command_contradicts_is_rejected(spec):
     with pytest.raises(InvalidInput):
         Submit(with_launcher(spec, JOB_TYPES_SINCE)).validate()
+
+
+@pytest.mark.parametrize(
+    "job", [DRIVER, Job(MANIFEST, "trigger_driver"), Job(MANIFEST, "step", run=RUN, step="a")]
+)
+def test_service_cannot_claim_a_role(job):
+    """Its `before` command would run with the role, and with other code than a driver's."""
+    spec = Spec(SCRIPT if job.role == "step" else encode(job), job=job)
+    with pytest.raises(InvalidInput, match=r"job\.role"):
+        PutService("web", spec, before="id").validate()
+
+
+@pytest.mark.parametrize(
+    ("run", "key"), [(RUN, f"{RUN}/a/"), (RUN[:1], f"flow/{RUN * 4}/a/0"), (RUN, f"flow/{RUN * 4}/b/0")]
+)
+def test_step_needs_the_whole_key_of_its_run(run, key):
+    with pytest.raises(InvalidInput, match="key"):
+        Submit(Spec(SCRIPT, job=Job(MANIFEST, "step", run=run, step="a")), key=key).validate()

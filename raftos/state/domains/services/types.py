@@ -70,6 +70,12 @@ class ServiceCommand(Command, frozen=True):
         check_label("service name", self.name)
 
 
+def _check_no_role(spec: Spec) -> None:
+    """Reject a step or a driver: the `before` command would run other code with that role."""
+    if spec.job and spec.job.role != "job":
+        raise InvalidInput("a service is neither a step nor a driver; omit `job.role`")
+
+
 class PutService(ServiceCommand, frozen=True, tag="services.put"):
     """Create or update a service, and start it if it is stopped.
 
@@ -117,6 +123,7 @@ class PutService(ServiceCommand, frozen=True, tag="services.put"):
         check_text("`before` command", self.before or "", MAX_BEFORE_BYTES, layout=True)
         check_spec(spec)
         check_no_notify(spec)
+        _check_no_role(spec)
         self.settings.validate()
         check_number("if_revision", self.if_revision or 0, 0)
         if self.settings.mode == "external":

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Annotated, Literal
 
 import msgspec
@@ -9,6 +10,9 @@ import msgspec
 from raftos.state.command import described
 
 JobRole = Literal["job", "step", "flow_driver", "trigger_driver"]
+
+STEP_KEY = re.compile(r"flow/(?P<run>[0-9a-f]{16})[0-9a-f]{48}/(?P<step>[^/]+)/(?P<generation>[0-9]*)")
+"""The idempotency key of a step, by which its flow finds it."""
 
 
 class Job(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):

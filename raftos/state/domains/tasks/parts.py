@@ -7,15 +7,14 @@ drivers. A trigger's run that submits a flow or an array is a further part of th
 
 from __future__ import annotations
 
-import re
 import sqlite3
 from typing import Literal, NamedTuple
 
 from raftos.state.domains.tasks import job_commands
 from raftos.state.domains.tasks.drivers import run_of
+from raftos.state.domains.tasks.job_types import STEP_KEY
 from raftos.state.domains.tasks.lifecycle import StoredSubmission, decode_kept
 
-_STEP_KEY = re.compile(r"flow/(?P<run>[0-9a-f]{16})[0-9a-f]{48}/(?P<step>[^/]+)/(?P<generation>[0-9]*)")
 _COLUMNS = "id, key, kept, count, failed, cancelled, ending, started_ms, ended_ms, notice"
 _UNFINISHED = "SELECT 1 FROM submissions WHERE part_of = ? AND ended_ms IS NULL"
 _RETRIED_SINCE = "SELECT 1 FROM submissions WHERE part_of = ? AND id != ? AND started_ms >= ?"
@@ -49,7 +48,7 @@ class Part(NamedTuple):
         job = self.kept.spec.job
         if job and job.role == "step":
             return job.step
-        found = _STEP_KEY.match(self.key or "")
+        found = STEP_KEY.match(self.key or "")
         return found["step"] if found else None
 
     @property
@@ -70,19 +69,19 @@ def _flow_of(kept: StoredSubmission, key: str | None) -> str | None:
     job = kept.spec.job
     if job and job.role == "step":
         return job.run
-    if found := _STEP_KEY.match(key or ""):
+    if found := STEP_KEY.match(key or ""):
         return found["run"]
     return run_of(kept.spec)
 
 
 def is_step(key: str | None) -> bool:
     """Whether a key is that of a flow's step."""
-    return _STEP_KEY.match(key or "") is not None
+    return STEP_KEY.match(key or "") is not None
 
 
 def replaces_step(key: str | None) -> bool:
     """Whether a key is that of a step that `flow retry` submits again."""
-    found = _STEP_KEY.match(key or "")
+    found = STEP_KEY.match(key or "")
     return found is not None and found["generation"] != "0"
 
 

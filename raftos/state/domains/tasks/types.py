@@ -44,6 +44,7 @@ from raftos.state.domains.tasks.event_types import TasksReturned as TasksReturne
 from raftos.state.domains.tasks.event_types import TasksStarted as TasksStarted
 from raftos.state.domains.tasks.event_types import TasksStopping as TasksStopping
 from raftos.state.domains.tasks.event_types import TasksSubmitted as TasksSubmitted
+from raftos.state.domains.tasks.job_types import STEP_KEY
 from raftos.state.domains.tasks.list_types import Kind as Kind
 from raftos.state.domains.tasks.list_types import List as List
 from raftos.state.domains.tasks.list_types import ListSubmissions as ListSubmissions
@@ -92,8 +93,8 @@ def _check_step(job: Job | None, key: str | None) -> None:
     """Reject a step that its key contradicts. A flow finds its steps by their keys."""
     if job is None or job.role != "step":
         return
-    prefix, _, rest = (key or "").removeprefix("flow/").partition("/")
-    if not (job.run and job.step and prefix.startswith(job.run) and rest.startswith(f"{job.step}/")):
+    found = STEP_KEY.match(key or "")
+    if found is None or (found["run"], found["step"]) != (job.run, job.step):
         raise InvalidInput("a step needs the key of its run; use `raftos flow run`, or omit `job.role`")
 
 
