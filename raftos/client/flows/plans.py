@@ -10,6 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from raftos.client.flows.records import Manifest, PlannedStep
+from raftos.errors import NotFound
 from raftos.launcher import layout
 from raftos.state.domains.tasks.job_commands import program_in
 from raftos.state.domains.triggers import VARIABLE_PREFIX
@@ -72,7 +73,10 @@ def as_defined(step: PlannedStep) -> TriggerStep:
 
 
 async def read_plan(read: Read, manifest_sha256: str) -> Plan:
-    """Return the plan of the driver with this manifest."""
-    manifest = msgspec.json.decode(await read(manifest_sha256), type=layout.Manifest)
-    sha256, _ = manifest["files"][PLAN_FILE]
-    return msgspec.json.decode(await read(sha256), type=Plan)
+    """Return the plan of the driver with this manifest. Raises NotFound, Denied."""
+    try:
+        manifest = msgspec.json.decode(await read(manifest_sha256), type=layout.Manifest)
+        sha256, _ = manifest["files"][PLAN_FILE]
+        return msgspec.json.decode(await read(sha256), type=Plan)
+    except (msgspec.DecodeError, KeyError) as error:
+        raise NotFound("the trigger's stored plan is damaged; define the trigger again") from error

@@ -13,15 +13,12 @@ import msgspec
 from raftos.client.files import AsyncFiles
 from raftos.client.flows.plans import Read, as_defined, read_plan
 from raftos.client.flows.records import PlannedStep
-from raftos.errors import Denied, NotFound
+from raftos.errors import Denied, NotFound, Unavailable
 from raftos.launcher import layout
 from raftos.rpc.definitions import DRIVER_FIELD, HIDDEN, MANIFEST_FIELD, FieldChange
 
 SHOWN_DIGITS = 12
 """Of a file's hash: enough to see that it differs."""
-
-_OF_THE_TRIGGER = ("notify", "output_to")
-"""The driver of a trigger's array has these options too, so the member has compared them."""
 
 Fields = dict[str, Any]
 
@@ -29,34 +26,36 @@ Fields = dict[str, Any]
 async def explained(
     files: AsyncFiles, changes: list[FieldChange], contents: Mapping[str, bytes | Path]
 ) -> list[FieldChange]:
-    """Replace the change of a manifest by its causes. `contents` has the new one's files, by hash.
+    """Replace the change of a manifest by its causes. `contents` has unstored files, by hash.
 
-    The change stays if it has no visible cause, or if the caller cannot read the old manifest.
+    The change stays if it has no visible cause, or if the caller cannot read both manifests.
     """
 
-    async def read_new(sha256: str) -> bytes:
+    async def read(folder: str, sha256: str) -> bytes:
         content = contents.get(sha256)
-        if content is None:  # The definition names a manifest that was uploaded earlier.
-            raise NotFound(sha256)
+        if content is None:
+            return await files.cat(f"{folder}/{sha256}")
         return content if isinstance(content, bytes) else content.read_bytes()
 
-    async def read_old(folder: str, sha256: str) -> bytes:
-        return await files.cat(f"{folder}/{sha256}")
+    async def fields_of(field: str, manifest: str | None) -> Fields:
+        if not manifest:
+            return {}
+        folder, _, sha256 = manifest.rpartition("/")
+        describe = _plan_fields if field == DRIVER_FIELD else _manifest_fields
+        return await describe(partial(read, folder), sha256)
 
     manifests = [each for each in changes if each.field in {MANIFEST_FIELD, DRIVER_FIELD}]
     old: Fields = {}
     new: Fields = {}
-    with suppress(NotFound, Denied):
+    with suppress(NotFound, Denied, Unavailable, msgspec.DecodeError):
         for change in manifests:
-            describe = _plan_fields if change.field == DRIVER_FIELD else _manifest_fields
-            if change.old:
-                folder, _, sha256 = change.old.rpartition("/")
-                old = await describe(partial(read_old, folder), sha256)
-            if change.new:
-                new = await describe(read_new, change.new.rpartition("/")[2])
+            old |= await fields_of(change.field, change.old)
+            new |= await fields_of(change.field, change.new)
         causes = [_change(name, old, new) for name in old | new if old.get(name) != new.get(name)]
         if causes:
-            others = [each for each in changes if each not in manifests]
+            # Where a driver and its array both have a field, the array's is the one that was defined.
+            replaced = {each.field for each in (*manifests, *causes)}
+            others = [each for each in changes if each.field not in replaced]
             return sorted([*others, *causes], key=lambda change: change.field)
     return changes
 
@@ -76,6 +75,8 @@ async def _manifest_fields(read: Read, sha256: str) -> Fields:
     fields: Fields = {name: content[:SHOWN_DIGITS] for name, content in hashes.items() if content}
     if manifest["keep_logs"]:
         fields["keep_logs"] = True
+    if "output_to" in manifest:
+        fields["output_to"] = manifest["output_to"]
     return fields
 
 
@@ -85,7 +86,7 @@ async def _plan_fields(read: Read, sha256: str) -> Fields:
     for step in plan.manifest.steps:
         own = await _step_fields(read, step)
         if step.is_plain_job:
-            fields |= {name: value for name, value in own.items() if name not in _OF_THE_TRIGGER}
+            fields |= own
         else:
             fields |= {f"steps.{step.name}.{name}": value for name, value in own.items()}
     return fields

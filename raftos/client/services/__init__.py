@@ -213,7 +213,18 @@ class AsyncServices:
 
     async def history(self, name: str) -> ServiceHistory:
         """Return what each stored version changed, newest first. Raises NotFound."""
-        return await self._core.ask(HISTORY, GetHistory(name))
+        with IMPORT_LOCK:
+            from raftos.client.files import AsyncFiles
+            from raftos.client.jobs.differences import explained
+
+        history = await self._core.ask(HISTORY, GetHistory(name))
+        files = AsyncFiles(self._core)
+        changes = await asyncio.gather(*(explained(files, each.changes, {}) for each in history.items))
+        items = [
+            msgspec.structs.replace(each, changes=own)
+            for each, own in zip(history.items, changes, strict=True)
+        ]
+        return msgspec.structs.replace(history, items=items)
 
     async def stats(self, name: str) -> Sequence[InstanceStats]:
         """Return the CPU and memory use of each running instance whose node responds. Raises NotFound."""

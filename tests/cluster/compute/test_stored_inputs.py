@@ -278,16 +278,18 @@ def test_batch_is_shown_as_it_was_defined(ann, cli, home):
     def changes(*args, **options):
         given = {"script": "job.sh", "each_file": f"{home}/*.png", "output_to": f"{home}-out"} | options
         difference = ann.triggers.apply(
-            "thumbs", args or ["{}", "200"], cron="@yearly", dry_run=True, **given
+            "ann--thumbs", args or ["{}", "200"], cron="@yearly", dry_run=True, **given
         )
         return {each.field: (each.old, each.new) for each in difference.changes}
 
     store(ann, home, {"a.png": "a"})
     write({"job.sh": "cp $1 $RAFTOS_OUTPUT"})
     options = ("--script", "job.sh", "--each-file", f"{home}/*.png", "--output-to", f"{home}-out")
-    assert cli("trigger", "add", "thumbs", "--cron", "@yearly", *options, "--", "{}", "200").exit_code == 0
-    run = ann.tasks.wait(ann.triggers.fire("thumbs").id).id
-    for command in (("trigger", "show", "thumbs"), ("task", "show", run), ("task", "ls", run)):
+    assert (
+        cli("trigger", "add", "ann--thumbs", "--cron", "@yearly", *options, "--", "{}", "200").exit_code == 0
+    )
+    run = ann.tasks.wait(ann.triggers.fire("ann--thumbs").id).id
+    for command in (("trigger", "show", "ann--thumbs"), ("task", "show", run), ("task", "ls", run)):
         shown = cli(*command).stdout
         assert "./job.sh '{}' 200" in shown
         assert f"{home}/*.png" in shown
@@ -301,7 +303,21 @@ def test_batch_is_shown_as_it_was_defined(ann, cli, home):
     assert [*changes(cpu=2)] == ["needs"]
     write({"job.sh": "true"})
     assert [*changes()] == ["files.job.sh"]
-    ann.triggers.remove("thumbs")
+    ann.triggers.remove("ann--thumbs")
+    created = ann.triggers.apply("ann--new", script="job.sh", each_file=f"{home}/*", cron="@yearly")
+    assert [each.new for each in created.changes if each.field == "access"] == ["none"]
+    ann.files.put(ann.triggers.show("ann--new").spec.job.manifest, b"damaged")
+    assert "damaged" in cli("trigger", "show", "ann--new").stderr
+    ann.triggers.remove("ann--new")
+
+
+def test_history_of_a_service_names_its_changed_script(ann):
+    write({"serve.sh": "sleep 1"})
+    ann.services.run("ann--web", script="serve.sh", replicas=0)
+    write({"serve.sh": "sleep 2"})
+    ann.services.update("ann--web", script="serve.sh")
+    assert [each.field for each in ann.services.history("ann--web").items[0].changes] == ["files.serve.sh"]
+    ann.services.remove("ann--web")
 
 
 def test_trigger_passes_variables_without_staging_their_values(ann, home, tmp_path):
