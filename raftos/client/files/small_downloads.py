@@ -71,7 +71,7 @@ async def download_small(
     async def work(staging: Staging) -> None:
         """Download and stage batches until none is left, committing them at intervals."""
         written: dict[Item, Downloaded] = {}
-        with suppress(RaftosError, UnicodeError):  # Such as from a member older than 0.5.
+        with suppress(RaftosError, UnicodeError):  # The caller downloads the rest one by one.
             for start in starts:
                 batch = items[start : start + MAX_READ_FILES]
                 response = await call_with_failover(core, GET_MANY, GetMany([path for path, _ in batch]))

@@ -2,7 +2,7 @@
 
 import { Editor, Field, Form, Remove, RoleField, entriesOf, useAction } from "../form.js";
 import { html, to } from "../lib.js";
-import { command, query, useAnswer } from "../live.js";
+import { command, useAnswer } from "../live.js";
 import { ResultTable } from "../table.js";
 import { operatorNote, policiesText, withheldNote } from "./access-notes.js";
 
