@@ -21,7 +21,7 @@ GUESSES = ("2", "32MiB", "INT")
 VALUES = {
     "memory": "32MiB", "output-limit": "32MiB", "port": "http", "secret": "password", "image": "debian",
     "secret-file": "password=file", "cwd": "/", "lost-after": "1m", "node": "n1", "stop-signal": "INT",
-    "notify": "ops", "output-to": "/results",
+    "notify": "ops", "output-to": "/results", "exclude-node": "n1",
 }  # fmt: skip
 NEEDS = {"together": {"count": 2}, "parallel": {"count": 2}}
 SERVICE_OPTIONS = {
