@@ -10,7 +10,7 @@ from raftos.client import AsyncClient
 from raftos.client.core import Core
 from raftos.errors import Conflict, InvalidInput, LimitReached
 from raftos.state.domains.tasks.spec import MAX_COUNT
-from raftos.state.domains.tasks.types import Extend, Submitted
+from raftos.state.domains.tasks.types import Extend, Retry, Submitted
 from tests.waiting import until
 
 pytestmark = [pytest.mark.timeout(60), pytest.mark.usefixtures("cluster")]
@@ -25,6 +25,24 @@ async def test_retry_of_exactly_one_full_batch() -> None:
         await asyncio.gather(*(client.tasks.cancel(f"{name}.{number}") for number in numbers))
         assert (await client.tasks.retry(name)).count == MAX_COUNT
         with pytest.raises(Conflict):
+            await client.tasks.retry(name)
+
+
+@pytest.mark.slow
+async def test_retry_that_a_cancellation_interrupts_raises(monkeypatch) -> None:
+    command = Core.command
+
+    async def cancel_between_batches(core, request, *args, **options):
+        done = await command(core, request, *args, **options)
+        if isinstance(request, Retry):
+            await client.tasks.cancel(name)
+        return done
+
+    async with AsyncClient() as client:
+        name = (await client.tasks.submit(["true"], count=3 * MAX_COUNT)).id
+        await asyncio.gather(*(client.tasks.cancel(f"{name}.{at + 1}") for at in range(MAX_COUNT + 1)))
+        monkeypatch.setattr(Core, "command", cancel_between_batches)
+        with pytest.raises(Conflict, match="only 1,000 tasks"):
             await client.tasks.retry(name)
 
 
