@@ -22,7 +22,7 @@ _ANY_NODE = re.compile(r"(>=3(\.(\d|10|11)(\.0)?)?(,<4(\.0)?)?)?")
 """A `requires-python` that every Python which can run the launcher satisfies."""
 _HARMLESS_OPTION = re.compile(
     r"-[qvsn]+|python3?|--(script|quiet|verbose|isolated|frozen|locked|offline|exact|refresh|native-tls|"
-    r"system-certs|no-(project|cache|progress|config)|)"
+    r"system-certs|no-(project|cache|progress|config|sync)|)"
 )
 _HINTS = {
     ".pl": "start it with `#!/usr/bin/env perl`",
@@ -104,13 +104,13 @@ def _metadata(body: str) -> dict[str, Any]:
 
 
 def _uv_options(shebang: str, file: Path) -> dict[str, Any]:
-    """Return the options of `uv run` in a `#!` line, as keys of a script block."""
+    """Return the options of `uv run` in a `#!` line, as keys of a script block. Raises InvalidInput."""
     asked: dict[str, Any] = {}
     try:
         words = iter(shlex.split(shebang.partition("uv run")[2], comments=True))
     except ValueError as error:
         raise InvalidInput(f"{file}: cannot parse the `#!` line ({error}); correct its quotes") from None
-    ignored = []
+    unsupported = []
     for word in words:
         flag, _, value = word.partition("=")
         if flag in {"--with", "-w"}:
@@ -122,13 +122,18 @@ def _uv_options(shebang: str, file: Path) -> dict[str, Any]:
             if re.fullmatch(r"[\d.]+|[<>=!~].*|", version):
                 asked["requires-python"] = f"=={version}.*" if version[:1].isdigit() else version
             else:
-                ignored.append(flag)
+                unsupported.append(flag)
         elif not _HARMLESS_OPTION.fullmatch(word):
-            ignored.append(word)
-    if ignored:
+            unsupported.append(word)
+    if unsupported:
         # Only the flags are named, because a value such as an index URL may have a password.
-        flags = " ".join(word.partition("=")[0] for word in ignored if word.startswith("-")) or ignored[0]
-        warn(f"{file}: `uv run {flags}` is not applied; use a `# /// script` block or --project")
+        flags = (
+            " ".join(word.partition("=")[0] for word in unsupported if word.startswith("-")) or unsupported[0]
+        )
+        raise InvalidInput(
+            f"{file}: a job cannot apply `uv run {flags}`; delete that from the `#!` line, and name the "
+            "libraries in a `# /// script` block or with --project"
+        )
     return asked
 
 
@@ -144,10 +149,8 @@ def _dependency_block(text: str, file: Path, asked: dict[str, Any]) -> bytes | N
         raise InvalidInput(f"{file}: in the `# /// script` block: {error}") from error
     listed = metadata.get("dependencies", [])
     if asked and ("tool" in metadata or not isinstance(listed, list)):
-        warn(f"{file}: the options of `uv run` are not applied; move them into the `# /// script` block")
-    elif asked and find_uv() is None:
-        warn(f"{file}: the options of `uv run` are not applied, because uv is not installed")
-    elif asked:
+        raise InvalidInput(f"{file}: move the options of `uv run` into the `# /// script` block")
+    if asked:
         metadata |= asked | {"dependencies": [*listed, *asked.get("dependencies", ())]}
         body = "".join(f"# {key} = {json.dumps(value, default=str)}\n" for key, value in metadata.items())
     if not metadata.get("dependencies"):

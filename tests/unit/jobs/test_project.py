@@ -14,7 +14,7 @@ from raftos.client.jobs import tree
 from raftos.client.jobs.package import Package
 from raftos.client.jobs.project import Selection
 from raftos.client.jobs.script import read_script
-from raftos.errors import InvalidInput, TooLarge
+from raftos.errors import InvalidInput, RaftosError, TooLarge
 from raftos.launcher.environment import satisfies
 from raftos.state.domains.tasks.spec import Spec
 from tests.trees import write
@@ -165,16 +165,29 @@ def test_script_that_would_run_wrongly_is_rejected(name, text):
 @pytest.mark.parametrize(
     ("options", "block"),
     [
-        ("--no-sync", ""),
+        ("--env-file .env", ""),
         ("--with-requirements r.txt", ""),
         ("--python /opt/python", ""),
         ("--with six", "# /// script\n# [tool.a]\n# ///\n"),
     ],
 )
-def test_option_of_uv_run_that_is_not_applied_draws_a_warning(caplog, options, block):
+def test_option_of_uv_run_that_cannot_be_applied_is_rejected(options, block):
     write({"a.py": f"#!/usr/bin/env -S uv run {options}\n{block}"})
+    with pytest.raises(InvalidInput, match="/// script"):
+        read_script(Path("a.py"))
+
+
+def test_library_in_the_first_line_needs_uv(monkeypatch):
+    monkeypatch.setattr("raftos.client.jobs.script.find_uv", lambda: None)
+    monkeypatch.setattr("raftos.client.jobs.resolver.find_uv", lambda: None)
+    write({"a.py": "#!/usr/bin/env -S uv run --with six\n"})
+    with pytest.raises(RaftosError, match="uv"):
+        read_script(Path("a.py"))
+
+
+def test_option_of_uv_run_that_installs_nothing_is_accepted():
+    write({"a.py": "#!/usr/bin/env -S uv run --no-sync --quiet\n"})
     assert read_script(Path("a.py"))[1:4] == (["python3"], True, {})
-    assert "not applied" in caplog.text
 
 
 def test_options_of_uv_run_that_cannot_be_parsed_are_rejected():
