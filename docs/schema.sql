@@ -827,7 +827,8 @@ CREATE TABLE tasks (
     item BLOB,
     metered_ms INTEGER NOT NULL DEFAULT 0,  -- level 4
     cancelled_by TEXT,  -- level 13
-    cause TEXT  -- level 14
+    cause TEXT,  -- level 14
+    output_attempt INTEGER  -- level 14
 ) STRICT;
 CREATE INDEX tasks_open ON tasks (id) WHERE state < 4;
 CREATE INDEX tasks_running ON tasks (id) WHERE state IN (2, 3);  -- level 4

@@ -17,10 +17,11 @@ SHOWN_NAMES = 5
 _CACHE = re.compile(r"(^|/)(\.[^/]*cache|\.hypothesis|__pycache__|[^/]*\.egg-info)/")
 
 
-def store_tree(api: Api, directory: Path, folder: str, *, follow_links: bool) -> None:
+def store_tree(api: Api, directory: Path, folder: str, *, follow_links: bool, is_step: bool = False) -> None:
     """Store all that can be stored, with its `layout.Modes`; then raise JobError if anything was left out.
 
     A container's links must not be followed, because they would name the host's files.
+    A step with outputs always stores their modes, so that later steps notice if the outputs are deleted.
     """
     modes = layout.Modes(executable=[], directories=[])
     problems = list[str]()
@@ -52,8 +53,9 @@ def store_tree(api: Api, directory: Path, folder: str, *, follow_links: bool) ->
             codes.add(error.code if isinstance(error, JobError) else "")
 
     os.scandir(directory).close()  # Raises OSError if the program removed it.
-    for_each(store, [directory / name for name in listing_of(directory)])
-    if any(modes.values()):
+    paths = [directory / name for name in listing_of(directory)]
+    for_each(store, paths)
+    if any(modes.values()) or (is_step and paths and not problems):
         api.upload(f"{folder}{layout.MODES_SUFFIX}", BytesIO(json.dumps(modes).encode()))
     if problems:
         raise JobError(

@@ -22,13 +22,16 @@ def fetch_step(api: Api, root: str, tasks: list[str], directory: Path) -> list[A
     for task in tasks:
         folder, result = _accepted_attempt(api, task, task_folder(root, task))
         results.append(result)
-        for name in _list_files(api, f"{folder}/output"):
+        names = list(_list_files(api, f"{folder}/output"))
+        for name in names:
             if name in sources:
                 raise JobError(f"several tasks of step {directory.name} wrote {name!r}; use distinct names")
             sources[name] = f"{folder}/output/{name}"
         saved = BytesIO()
         if api.download_if_any(f"{folder}/output{MODES_SUFFIX}", saved):
             modes: Modes = json.loads(saved.getvalue())
+            if not (names or modes["directories"]):
+                raise _missing(task)
             executable.update(modes["executable"])
             for name in modes["directories"]:
                 if not {"", ".."} & set(name.split("/")):
@@ -54,7 +57,11 @@ def _accepted_attempt(api: Api, task: str, folder: str) -> tuple[str, Any]:
         saved = BytesIO()
         api.download(f"{folder}/{max(attempts)}/{RESULT_FILE}", saved)
         return f"{folder}/{max(attempts)}", json.loads(saved.getvalue())
-    raise JobError(f"the outputs of task {task} have expired or were deleted; run the flow again")
+    raise _missing(task)
+
+
+def _missing(task: str) -> JobError:
+    return JobError(f"the outputs of task {task} have expired or were deleted; run the flow again")
 
 
 def _list(api: Api, folder: str) -> Iterator[dict[str, Any]]:

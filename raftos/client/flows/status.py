@@ -9,7 +9,7 @@ import msgspec
 
 from raftos.client.files import AsyncFiles
 from raftos.client.flows.records import ACTIVE, UNSUCCESSFUL, FlowRun, FlowStep, RunRecord, StepRecord
-from raftos.client.jobs.outputs import has_outputs
+from raftos.client.jobs.outputs import may_have_outputs
 from raftos.client.tasks import AsyncTasks
 from raftos.client.tasks.output import WINDOW, gather
 from raftos.errors import NotFound
@@ -126,7 +126,7 @@ class StatusReader:
             task.id: task.attempt
             for submission in stored
             async for task in self._tasks.list(submission=submission)
-            if task.state == "succeeded" or (partial and has_outputs(task))
+            if task.state == "succeeded" or (partial and may_have_outputs(task))
         }
         expired = [task for task in tasks if task.partition(".")[0] not in stored]
         for at in range(0, len(expired), WINDOW):

@@ -11,6 +11,7 @@ import msgspec
 
 from raftos.client.files import AsyncFiles
 from raftos.client.files.local_names import LocalNames
+from raftos.client.tasks import AsyncTasks
 from raftos.client.tasks.output import WINDOW, gather
 from raftos.common.textinput import warn
 from raftos.common.wording import first_messages
@@ -28,8 +29,8 @@ from raftos.state.domains.tasks.types import Task
 SHOWN_PROBLEMS = 10
 
 
-def has_outputs(task: Task) -> bool:
-    """Whether a task has stored outputs.
+def may_have_outputs(task: Task) -> bool:
+    """Whether a task has ended in a way that stores its outputs.
 
     The launcher fails a finished program whose outputs it could store only in part.
     """
@@ -100,6 +101,7 @@ class Destinations:
 
 async def download_outputs(
     files: AsyncFiles,
+    tasks: AsyncTasks,
     attempts: Mapping[str, str],
     directory: Path,
     subdirectories: Mapping[str, str] | None = None,
@@ -117,22 +119,26 @@ async def download_outputs(
         with suppress(NotFound):
             paths = [found.path async for found in files.tree(folder) if found.entry.kind == "file"]
             names = [path.removeprefix(f"{folder}/") for path in paths]
+        has_modes = bool(await files.version(folder + MODES_SUFFIX))
         try:
-            if await files.version(folder + MODES_SUFFIX):
+            if has_modes:
                 modes = msgspec.json.decode(await files.cat(folder + MODES_SUFFIX), type=Modes)
         except msgspec.DecodeError as error:
             problems.append(RaftosError(f"{folder}{MODES_SUFFIX} is damaged: {error}"))
+        is_expected = has_modes and not modes["directories"]  # This outlasts the task's record.
+        if not names and (is_expected or any(each.has_outputs for each in await tasks.show_many([task]))):
+            problems.append(NotFound(f"the outputs of task {task} have expired or were deleted"))
         return task, names, modes
 
     destinations = Destinations(directory)
-    tasks = list(attempts)
+    ids = list(attempts)
     fetched = list[Path]()
     problems = destinations.problems
-    for at in range(0, len(tasks), WINDOW):
+    for at in range(0, len(ids), WINDOW):
         pairs = []
         executable = []
         empty = []
-        for task, names, modes in await gather(map(list_outputs, tasks[at : at + WINDOW])):
+        for task, names, modes in await gather(map(list_outputs, ids[at : at + WINDOW])):
             prefix = f"{subdirectories[task]}/" if subdirectories else ""
             marked = set(modes["executable"])
             empty += [prefix + name for name in modes["directories"]]

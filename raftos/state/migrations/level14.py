@@ -12,6 +12,7 @@ ACTIONS: tuple[str | Callable[[sqlite3.Connection], None], ...] = (
     "ALTER TABLE chat_markers ADD COLUMN edited TEXT",
     "ALTER TABLE tasks ADD COLUMN cause TEXT",
     "ALTER TABLE task_attempts ADD COLUMN cause TEXT",
+    "ALTER TABLE tasks ADD COLUMN output_attempt INTEGER",
     """CREATE TABLE task_notices (
     id INTEGER PRIMARY KEY,
     notice BLOB NOT NULL

@@ -8,7 +8,10 @@ from pathlib import Path
 import pytest
 
 from raftos.client import Client
-from raftos.errors import Conflict
+from raftos.client.core import Core
+from raftos.errors import Conflict, NotFound
+from raftos.state.domains.tasks import Cancel, Extend
+from raftos.state.domains.tasks.spec import MAX_COUNT
 from tests.cluster.harness.agents import isolated_agent, needs_root
 from tests.trees import read, write
 
@@ -89,6 +92,47 @@ def test_resume_completes_an_interrupted_submission(node, client):
     assert node.cli("flow", "resume", run, "--output-dir", "out").exit_code == 0
     assert read("out") == OUTPUTS
     assert len(list(client.tasks.list())) == before + 4
+
+
+def test_step_that_is_cancelled_during_its_submission_can_be_retried(node, client, monkeypatch):
+    command = Core.command
+
+    async def cancel_first(core, request, *args, **options):
+        if isinstance(request, Extend):
+            await command(core, Cancel(request.id), bytes)
+        return await command(core, request, *args, **options)
+
+    items = [str(number) for number in range(MAX_COUNT + 1)]
+    write({"f/many.toml": f'[steps.many]\neach = {items}\ncommand = "echo {{}}"\nlabels = {{ no = "node" }}'})
+    with monkeypatch.context() as patch:
+        patch.setattr(Core, "command", cancel_first)
+        run = client.flows.submit("f/many.toml")
+    assert client.flows.wait(run.id).state == "cancelled"
+    assert node.cli("flow", "resume", run.id).exit_code == 1
+    [step] = client.flows.retry(run.id).steps
+    assert client.tasks.show(step.task).states == {"pending": len(items)}
+    client.flows.cancel(run.id)
+
+
+def test_deleted_outputs_are_not_taken_for_none(node, client, failed):
+    deleted = f"{failed.steps[0].task}.1"
+    client.files.rm(f"{client.jobs.folder(failed.steps[0].task)}/{deleted}/1/output", recursive=True)
+    with pytest.raises(NotFound, match=f"task {deleted} have expired or were deleted"):
+        client.flows.fetch(failed.id, "out")
+    assert read("out") == {"parts/3": "3\n"}
+    assert node.cli("run", "--attach", failed.steps[0].task, "--output-dir", "job").exit_code != 0
+    total = client.flows.wait(client.flows.retry(failed.id).id).steps[1]
+    assert f"task {deleted} have expired or were deleted" in total.reason
+
+
+def test_job_with_a_deleted_task_folder_is_not_fetched_as_whole(client):
+    write({"some.sh": "[ $1 = none ] || echo $1 > $RAFTOS_OUTPUT/$1"})
+    job = client.jobs.run("some.sh", ["{}"], items=["a", "b", "none"]).id
+    assert len(client.jobs.fetch(job, "whole")) == 2
+    client.files.rm(f"{client.jobs.folder(job)}/{job}.1", recursive=True)
+    with pytest.raises(NotFound, match=f"task {job}.1 have expired or were deleted"):
+        client.jobs.fetch(job, "out")
+    assert read("out") == {"b": "b\n"}
 
 
 def test_results_outlast_their_tasks(client, failed):

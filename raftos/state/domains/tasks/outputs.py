@@ -14,12 +14,13 @@ from zlib import crc32
 
 import msgspec
 
-from raftos.levels import OUTPUT_FOLDERS_SINCE
+from raftos.levels import OUTPUT_FOLDERS_SINCE, OUTPUT_RECORDS_SINCE
 from raftos.state.command import Rejected
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin
 from raftos.state.domains.access.grants import missing_grant
 from raftos.state.domains.files import tree_copy
+from raftos.state.domains.files.tree import find
 from raftos.state.domains.tasks.causes import LAUNCHER_FAILED, NOT_STORED, Cause
 from raftos.state.domains.tasks.lifecycle import StoredSubmission, decode_kept
 from raftos.state.domains.tasks.output_types import WRITER_HEADER, Writer, writer_in
@@ -37,6 +38,7 @@ from raftos.state.domains.tasks.spec import (
 )
 from raftos.state.domains.tasks.types import Ending
 from raftos.state.limits import shown
+from raftos.state.tally import enabled_level
 
 _SHOWN_ITEM_CHARACTERS = 100
 """Two items and a path must fit into a reason."""
@@ -44,6 +46,10 @@ _SHOWN_ITEM_CHARACTERS = 100
 _KEPT = "SELECT kept FROM submissions WHERE id = ?"
 _ATTEMPTS = "SELECT id, attempt, state, item FROM tasks WHERE id BETWEEN ? AND ? ORDER BY id"
 _IS_CURRENT = f"SELECT 1 FROM tasks WHERE id = ? AND attempt = ? AND node = ? AND state = {RUNNING}"
+_RECORD = f"""
+UPDATE tasks SET output_attempt = attempt WHERE id = ? AND attempt = ? AND node = ? AND state = {RUNNING}
+"""
+_HAS_OUTPUTS = "SELECT 1 FROM tasks WHERE id = ? AND output_attempt = attempt"
 
 
 class _Attempt(NamedTuple):
@@ -84,7 +90,11 @@ def store_outputs(db: sqlite3.Connection, endings: Iterable[Ending], context: Co
             row = db.execute(_KEPT, (number,)).fetchone()
             submissions[number] = decode_kept(row[0]) if row else None
         kept = submissions[number]
-        if ending.exit_code != 0 or kept is None or kept.spec.output_to is None:
+        if ending.exit_code != 0 or kept is None:
+            continue
+        if context.level >= OUTPUT_RECORDS_SINCE and kept.spec.has_manifest:
+            _record_outputs(db, ending, kept.spec)
+        if kept.spec.output_to is None:
             continue
         if not db.execute(_IS_CURRENT, (ending.task, ending.attempt, ending.node)).fetchone():
             continue  # It has been replaced, or is being stopped.
@@ -101,6 +111,18 @@ def store_outputs(db: sqlite3.Connection, endings: Iterable[Ending], context: Co
             )
             failures.append(failure)
     return failures
+
+
+def _record_outputs(db: sqlite3.Connection, ending: Ending, spec: Spec) -> None:
+    """Record that an attempt has stored files. One that has none leaves no folder, as a deletion does."""
+    folder = find(db, _output_folder(spec, ending.task, ending.attempt)).folder
+    if folder is not None and folder.files:
+        db.execute(_RECORD, (ending.task, ending.attempt, ending.node))
+
+
+def has_outputs(db: sqlite3.Connection, task: int) -> bool:
+    """Whether a task's latest attempt is known to have stored files."""
+    return enabled_level(db) >= OUTPUT_RECORDS_SINCE and bool(db.execute(_HAS_OUTPUTS, (task,)).fetchone())
 
 
 def _completed_by(
@@ -120,7 +142,7 @@ def _store(
     """Store the outputs of all these attempts, or of none."""
     if rejected := check_destination(db, kept.origin, kept.spec):
         return rejected
-    writers = {_output_folder(kept.spec, each): each.writer for each in attempts}
+    writers = {_output_folder(kept.spec, each.task, each.number): each.writer for each in attempts}
     entries = tree_copy.plan_copy(db, list(writers), folder, MAX_OUTPUT_ENTRIES, context)
     if isinstance(entries, Rejected):
         return entries
@@ -142,7 +164,7 @@ def _store(
     return None
 
 
-def _output_folder(spec: Spec, attempt: _Attempt) -> str:
+def _output_folder(spec: Spec, task: int, attempt: int) -> str:
     """Return where the launcher stores an attempt's outputs. Repeats `launcher/layout.py`."""
     root = spec.argv[1].rsplit("/", 2)[0]
-    return f"{root}/runs/{attempt.task >> NUMBER_BITS}/{name_of(attempt.task)}/{attempt.number}/output"
+    return f"{root}/runs/{task >> NUMBER_BITS}/{name_of(task)}/{attempt}/output"

@@ -541,6 +541,9 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
             "With `notify`: `due` until the work ends; then `posted`, `not needed` or `not posted: WHY`."
         ),
     ] = msgspec.UNSET
+    has_outputs: Annotated[
+        bool | msgspec.UnsetType, described("Set if it has stored output files, even if they are gone.")
+    ] = msgspec.UNSET
 
     def __post_init__(self) -> None:
         if not self.command:  # The response of a member below `JOB_TYPES_SINCE` has neither field.
