@@ -133,6 +133,8 @@ def _example(kind, generator):
             return [_example(each, generator) for each in kind.item_types]
         case types.LiteralType():
             return generator.choice(kind.values)
+        case types.EnumType():
+            return generator.choice(list(kind.cls))
     choices = {
         types.StrType: ["a", "a", "b", "/a", "/a/b", "1", ""],
         types.IntType: [0, 1, 1, 2, 2],

@@ -10,7 +10,7 @@ from deploy.ansible.plugins.plugin_utils.planner.specs import spec_of
 from deploy.ansible.plugins.plugin_utils.planner.survey import Survey
 from deploy.ansible.plugins.plugin_utils.planner.types import Build, Saved
 from deploy.ansible.plugins.plugin_utils.variables import read_request
-from raftos.levels import MIN_LEVEL
+from raftos.levels import LEVEL, MIN_LEVEL
 
 
 def kind_of(host):
@@ -22,7 +22,7 @@ class Fleet:
 
     def __init__(self, history=""):
         """`history` calls methods: "stop db2; upgrade"."""
-        self.build = Build("1", 11)
+        self.build = Build("1", MIN_LEVEL)
         self.saved = Saved("new", secret="old", admin_token="token", cluster_id="c1")
         self.inventory = {}
         self.facts = {}
@@ -51,7 +51,7 @@ class Fleet:
             "leader": leader,
             "term": 1,
             "commit_index": 1,
-            "level": 11,
+            "level": MIN_LEVEL,
             "restore": self.restore,
             "nodes": [*self.nodes.values()],
         }
@@ -86,7 +86,11 @@ class Fleet:
                 data="present", node_id=host, name=name, address=address, cluster_id="c1", is_enabled=True
             )
             self.facts[host] = Facts(
-                "3.11", builds=["1-py3.11"], secrets=["old"], stored_level=11, **{kind_of(host): daemon}
+                "3.11",
+                builds=["1-py3.11"],
+                secrets=["old"],
+                stored_level=MIN_LEVEL,
+                **{kind_of(host): daemon},
             )
         self.settle()
 
@@ -130,7 +134,7 @@ class Fleet:
     def backup(self, host, target="/mnt/backup"):
         self.request("backup", {"host": host, "target": target, "environment": {"KEY": "k"}})
 
-    def upgrade(self, level=MIN_LEVEL):
+    def upgrade(self, level=LEVEL):
         """Choose a build whose floor is the level before its own."""
         self.build = Build("2", int(level), min_level=int(level) - 1)
 

@@ -107,12 +107,9 @@ def test_only_a_changed_inventory_or_a_request_starts_a_target(history, is_new):
     assert stages_of(history)["back_up"]["db2"]["is_new"] == is_new
 
 
-@pytest.mark.parametrize(("history", "option"), [("upgrade", "--require-existing "), ("upgrade 13", "")])
-def test_timer_never_starts_a_target(history, option):
-    files = stages_of(f"backup db2; {history}; settle; request allow_full_stop")["install_timer"]["db2"][
-        "files"
-    ]
-    assert f"backup create {option}${{BACKUP_TARGET}}\n" in files[BACKUP_SERVICE_FILE]
+def test_timer_never_starts_a_target():
+    files = stages_of("backup db2")["install_timer"]["db2"]["files"]
+    assert "backup create ${BACKUP_TARGET}\n" in files[BACKUP_SERVICE_FILE]
 
 
 def test_plaintext_must_be_declared():

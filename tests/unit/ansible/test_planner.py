@@ -6,6 +6,7 @@ from deploy.ansible.plugins.module_utils.model import Failure
 from deploy.ansible.plugins.plugin_utils.planner.maintenance import plan_reboot
 from deploy.ansible.plugins.plugin_utils.planner.types import Node
 from deploy.ansible.plugins.plugin_utils.variables import reject_misspellings, require_defined
+from raftos.levels import LEVEL, MIN_LEVEL
 from tests.unit.ansible.fleet import Fleet
 
 DISRUPTIVE = {
@@ -35,7 +36,7 @@ ROTATING = "save new_secret new"
 RETIRING = f"{ROTATING}; secrets new,old; request retire_old_secret"
 FOREIGN = "serve w1 c2 other"
 DRILL = f"wipe db1 db2 db3; {RESTORE}; request restore_paused"
-FULL_STOP = "upgrade 13; request allow_full_stop"
+FULL_STOP = f"upgrade {LEVEL + 1}; request allow_full_stop"
 ALL_TOGETHER = "stop db1 db2 db3; start db1 db2 db3; restart w1 w2"
 
 COMPLETE = [
@@ -159,12 +160,12 @@ REJECTED = [
     ("site", "grow db4; wipe db1 db2", "disaster-recovery.md"),
     ("site", "foreign db3; limit w1", "different cluster ids"),
     ("site", "flag db1 is_from_init", "cannot be adopted"),
-    ("site", "stop db1 db2 db3; upgrade 10", "level 11"),
-    ("site", "upgrade 10", "level 11"),
-    ("site", "upgrade 13", "`raftos level enable`.*raftos_allow_full_stop"),
-    ("site", "upgrade 13; limit w1", "raftos_allow_full_stop"),
-    ("site", "upgrade 13; request allow_downtime", "raftos_allow_full_stop"),
-    ("site", "upgrade 13; stop db1 db2 db3", "raftos_allow_full_stop"),
+    ("site", f"stop db1 db2 db3; upgrade {MIN_LEVEL - 1}", f"level {MIN_LEVEL}"),
+    ("site", f"upgrade {MIN_LEVEL - 1}", f"level {MIN_LEVEL}"),
+    ("site", f"upgrade {LEVEL + 1}", "`raftos level enable`.*raftos_allow_full_stop"),
+    ("site", f"upgrade {LEVEL + 1}; limit w1", "raftos_allow_full_stop"),
+    ("site", f"upgrade {LEVEL + 1}; request allow_downtime", "raftos_allow_full_stop"),
+    ("site", f"upgrade {LEVEL + 1}; stop db1 db2 db3", "raftos_allow_full_stop"),
     ("site", f"{FULL_STOP}; limit db1 db2", "cannot stop db3"),
     ("site", f"{FULL_STOP}; lose_ssh db3", "cannot stop db3"),
     ("site", f"{FULL_STOP}; unlist db3", "cannot stop db3"),

@@ -7,8 +7,7 @@ from queue import Queue
 import pytest
 
 from raftos import Client
-from raftos.client import chat
-from raftos.errors import Conflict, NotEnabled
+from raftos.errors import Conflict
 from raftos_cli.chat.waiting_lines import for_waiting_lines
 
 pytestmark = pytest.mark.usefixtures("cluster")
@@ -70,13 +69,3 @@ def test_followers_and_search_see_each_message_and_an_archived_room_none():
         with pytest.raises(Conflict):
             client.chat.send_many("log", ["four", "five"])
     assert len(texts()) == 3
-
-
-def test_cluster_in_a_rolling_upgrade_gets_single_posts(monkeypatch):
-    def reject(*_arguments, **_options):
-        raise NotEnabled("not yet")
-
-    monkeypatch.setattr(chat, "PostMany", reject)
-    with Client() as client:
-        client.chat.create("log")
-        assert client.chat.send_many("log", ["one", "two"]) == [1, 2]

@@ -8,7 +8,7 @@ import pytest
 
 from raftos.client import AsyncClient
 from raftos.client.http.pool import ClusterClock, error_from
-from raftos.errors import ErrorBody, InvalidInput
+from raftos.errors import ErrorBody, InvalidInput, NotEnabled
 from raftos.state.command import created_ms, format_request_id, parse_request_id
 
 
@@ -52,5 +52,5 @@ async def test_request_id_has_the_time_of_the_majority(cluster, memory_cluster) 
 )
 def test_task_option_that_a_member_lacks_advises_an_upgrade(message: str, advises_upgrade: bool) -> None:
     error = error_from(ErrorBody(code="invalid", message=message, retryable=False))
-    assert type(error) is InvalidInput
+    assert type(error) is (NotEnabled if advises_upgrade else InvalidInput)
     assert ("upgrade all members" in error.message) == advises_upgrade

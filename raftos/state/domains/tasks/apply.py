@@ -129,11 +129,7 @@ def apply_submit(
     waits_for = _unfinished_dependencies(db, command.after, context)
     if isinstance(waits_for, Rejected):
         return waits_for
-    if rejected := _check_task_quota(count, context) or check_launch_allowed(db, origin, command.spec):
-        return rejected
-    if rejected := check_destination(db, origin, command.spec):
-        return rejected
-    if rejected := notices.room_rejection(db, origin, command.spec.notify):
+    if rejected := _check_task_quota(count, context) or _check_rights(db, origin, command.spec):
         return rejected
     # Stored work keeps running, even if its excluded node is unknown. The client has checked a flow's steps.
     is_stored = is_triggered or service is not None or parts.is_step(key)
@@ -176,6 +172,15 @@ def apply_submit(
     _add_tasks(db, number, first, count, command.items, context)
     context.emit(TasksSubmitted(str(number), first, count, bool(waits_for), demand_of(kept)))
     return Ok(Submitted(str(number), count))
+
+
+def _check_rights(db: sqlite3.Connection, origin: Origin | None, spec: Spec) -> Rejected | None:
+    """Reject a spec that its owner may not run, or whose outputs or notice it may not write."""
+    return (
+        check_launch_allowed(db, origin, spec)
+        or check_destination(db, origin, spec)
+        or notices.room_rejection(db, origin, spec.notify)
+    )
 
 
 def _insert(

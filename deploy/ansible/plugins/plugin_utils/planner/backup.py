@@ -11,10 +11,7 @@ from ...module_utils.model import (
     Facts,
 )
 from .survey import Survey
-from .types import Backup, Build, Plan, Saved
-
-NEW_TARGET_LEVEL = 13
-"""An earlier build, which a rollback installs, replaces a vanished target unless an option forbids it."""
+from .types import Backup, Plan, Saved
 
 SERVICE = """\
 [Unit]
@@ -30,7 +27,7 @@ Environment=RAFTOS_SECRET_FILE=/etc/raftos/secret TMPDIR=/var/tmp
 EnvironmentFile={member_settings}
 EnvironmentFile={backup_settings}
 # The second command runs only if the first succeeds.
-ExecStart={program} backup create {create_options}${{BACKUP_TARGET}}
+ExecStart={program} backup create ${{BACKUP_TARGET}}
 ExecStart={program} backup prune {prune_options} ${{BACKUP_TARGET}}
 LimitCORE=0
 """
@@ -47,14 +44,13 @@ WantedBy=timers.target
 """
 
 
-def timer_files(backup: Backup, facts: Facts, build: Build) -> dict[str, str]:
+def timer_files(backup: Backup, facts: Facts) -> dict[str, str]:
     service = SERVICE.format(
         bootstrap_file=BOOTSTRAP_FILE,
         folder=facts.member.folder,
         member_settings=SETTINGS_FILES["member"],
         backup_settings=BACKUP_SETTINGS_FILE,
         program=f"{BUILDS_DIR}/current/bin/raftos",
-        create_options="--require-existing " if build.level < NEW_TARGET_LEVEL else "",
         prune_options=" ".join(backup.prune_options),
     )
     return {
@@ -71,7 +67,7 @@ def reason_against_backups(survey: Survey, saved: Saved) -> str | None:
     return "the cluster is restored paused" if survey.is_paused_restore() else None
 
 
-def due_timer(survey: Survey, saved: Saved, build: Build) -> Backup | None:
+def due_timer(survey: Survey, saved: Saved) -> Backup | None:
     """Return the backup's settings if this run has to install or change its timer."""
     backup = survey.request.backup
     if (
@@ -81,7 +77,7 @@ def due_timer(survey: Survey, saved: Saved, build: Build) -> Backup | None:
     ):
         return None
     facts = survey.facts[backup.host]
-    is_current = facts.has_backup_timer and facts.backup_files == timer_files(backup, facts, build)
+    is_current = facts.has_backup_timer and facts.backup_files == timer_files(backup, facts)
     return None if is_current and not survey.request.new_target else backup
 
 
@@ -138,14 +134,14 @@ def add_max_age(plan: Plan, survey: Survey, admin: list[str]) -> None:
     _add_record(plan, survey, "Record the backups' schedule", schedule=backup.schedule)
 
 
-def add_timer(plan: Plan, survey: Survey, saved: Saved, build: Build, admin: list[str]) -> None:
+def add_timer(plan: Plan, survey: Survey, saved: Saved, admin: list[str]) -> None:
     if reason := reason_against_backups(survey, saved):
         plan.notes.append(f"{reason}, so it gets no backup timer")
         return
     add_max_age(plan, survey, admin)  # First, because the backup may fail.
-    if due := due_timer(survey, saved, build):
+    if due := due_timer(survey, saved):
         facts = survey.facts[due.host]
-        files = timer_files(due, facts, build)
+        files = timer_files(due, facts)
         has_settings = facts.backup_files.get(BACKUP_SETTINGS_FILE) == files[BACKUP_SETTINGS_FILE]
         if survey.request.new_target or not has_settings:
             add_backup(plan, survey, due)  # It proves the settings, and creates the target.

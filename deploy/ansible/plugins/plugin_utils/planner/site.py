@@ -89,7 +89,7 @@ class _Site:
         if not is_postponed:
             can_write = self.survey.leader or self.started["member"]
             admin = self._admin_host() if can_write and self.specs["member"] else []
-            add_timer(self.plan, self.survey, self.saved, self.build, admin)
+            add_timer(self.plan, self.survey, self.saved, admin)
         self.plan.add(
             "Delete unused builds", "release_build", [*claimed, *self._littered_hosts()], run_id=None
         )
@@ -229,7 +229,7 @@ class _Site:
         checks: dict[str, Json] = {
             host: {"specs": specs, "schedule": None} for host, specs in changed.items()
         }
-        if backup := due_timer(self.survey, self.saved, self.build):
+        if backup := due_timer(self.survey, self.saved):
             checks.setdefault(backup.host, {"specs": []})["schedule"] = backup.schedule
         self.plan.add_each("Validate the settings", "validate", checks)
         updates = {host: {"specs": specs} for host, specs in self._specs_by_host(self.configured).items()}
