@@ -69,7 +69,7 @@ def test_both_versions_share_an_instance_through_an_upgrade(commit, tmp_path, ho
 
 
 @pytest.mark.parametrize("commit", [PREVIOUS])
-def test_first_new_writer_seals_an_instance_of_the_release(commit, tmp_path, home):
+def test_seal_is_shared_with_the_release(commit, tmp_path, home):
     release = build(commit, tmp_path / "release")
     script = tmp_path / "released_shop.py"
     script.write_text(OUTER_CONSTANT + ONLY_PAY)
@@ -88,10 +88,9 @@ def test_first_new_writer_seals_an_instance_of_the_release(commit, tmp_path, hom
 
     with running(CURRENT, home), Client() as client:
         wait_until("the level is enabled", lambda: client.status().level == LEVEL)
-        assert client.replicated.list()[0].seal.number == 0
+        assert client.replicated.list()[0].seal.number == 2
         assert pay() == 3
         assert pay_as_release() == 4
-        assert client.replicated.list()[0].seal.number == 3
         with pytest.raises(Diverged):
             client.replicated.open("shop", load(tmp_path, other_rate))
         assert pay() == 5
