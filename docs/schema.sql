@@ -358,6 +358,7 @@ CREATE TABLE file_versions (
     author TEXT NOT NULL,
     headers BLOB NOT NULL,
     gap_ms INTEGER,  -- level 9
+    retired_path TEXT,  -- level 14
     PRIMARY KEY (file, version)
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX file_versions_content ON file_versions (content);  -- level 6

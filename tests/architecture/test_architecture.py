@@ -50,7 +50,7 @@ DOMAIN_FILES = (
     "removal", "user_types", "stages", "rows", "principals", "records", "tree", "names", "policies", "limits",
     "rotation_types", "creators", "activity", "rotation", "former_tokens", "users",
     "chunk_sizes", "contents", "checksums", "history", "charges", "subfolders", "gaps", "moves",
-    "move_queries", "retention", "empty_folders", "seals", "edited_mentions",
+    "move_queries", "past", "retention", "trash_copy", "empty_folders", "seals", "edited_mentions",
     "unreachable", "purge_queue", "purge", "metering", "admission", "occupants", "restore_queries",
     "lifecycle", "repeats", "defaults", "backups", "status", "locks", "naming", "owners", "groups", "losses",
     "former_names", "departed", "drains", "drivers", "parts", "failure_reports", "notice_text",

@@ -17,4 +17,5 @@ ACTIONS: tuple[str | Callable[[sqlite3.Connection], None], ...] = (
     id INTEGER PRIMARY KEY,
     notice BLOB NOT NULL
 ) STRICT""",
+    "ALTER TABLE file_versions ADD COLUMN retired_path TEXT",
 )

@@ -16,22 +16,26 @@ from raftos.levels import FILE_HISTORY_SINCE, FOLDER_CONDITION_SINCE, INODES_SIN
 from raftos.state.command import Event, Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
-from raftos.state.domains.files.charges import charge, charge_write, check_retained, release
+from raftos.state.domains.files import trash_copy
+from raftos.state.domains.files.charges import charge_write, check_retained, release
 from raftos.state.domains.files.conditions import Expected, is_expected, version_number
 from raftos.state.domains.files.contents import add_content_reference, seal, wrong_upload_kind
 from raftos.state.domains.files.empty_folders import delete_empty_folder, prune, restore_ancestors
 from raftos.state.domains.files.history import link_predecessor, owner_of
 from raftos.state.domains.files.moves import record_file_return, record_folder_return, record_move
 from raftos.state.domains.files.multipart_types import Written
+from raftos.state.domains.files.past import Readable, location_of, may_read, under
 from raftos.state.domains.files.replication import replicate_content, replicate_folder
 from raftos.state.domains.files.retention import (
     EMPTY_FOLDER,
     FILE,
     FOLDER,
-    add_to_trash,
     add_version,
     current,
+    date_deletion,
     remove_from_trash,
+    retain_file,
+    retain_folder,
     supersede,
 )
 from raftos.state.domains.files.spec import OLD_BYTES, parts_of
@@ -99,7 +103,8 @@ _UPLOAD = """
 SELECT content, segments, bytes FROM file_uploads JOIN file_contents ON id = content WHERE upload = ?
 """
 _OF_VERSION = """
-SELECT content, bytes, lower(hex(sha256)), headers FROM file_versions JOIN file_contents ON id = content
+SELECT version, content, bytes, lower(hex(sha256)), headers
+FROM file_versions JOIN file_contents ON id = content
 WHERE file = ?1 AND (version = ?2 OR ?2 IS NULL) ORDER BY version DESC LIMIT 1
 """
 _TRASHED = "SELECT id, kind, subject FROM file_trash WHERE path = ? ORDER BY id DESC LIMIT 10"
@@ -168,7 +173,7 @@ def add_to(
         before = 0
     else:
         file = spot.file
-        version, before = supersede(db, file, rules_of(chain).keep_ms, context)
+        version, before = supersede(db, spot.path, file, rules_of(chain).keep_ms, context)
     if version:
         charge_write(db, spot.path, file, content.number, context)
     add_version(db, file, version + 1, content.number, author, context, content.headers)
@@ -192,7 +197,7 @@ def _create_file(
         inode = ids.mint() if context.level >= INODES_SINCE else None
         record_file_return(db, spot.path, last.removal, context)
         remove_from_trash(db, last.removal, spot.path, context)
-        supersede(db, file, rules_of(chain).keep_ms, context)
+        supersede(db, spot.path, file, rules_of(chain).keep_ms, context)
     link(db, chain[-1].number, spot.name, file, context, inode)
     return file, max(each.version for each in deleted) if deleted else 0
 
@@ -253,7 +258,7 @@ def apply_commit(db: sqlite3.Connection, command: Commit, context: Context) -> R
 
 def apply_copy(db: sqlite3.Connection, command: Copy, context: Context) -> Result:
     """Write a version's content as the next version of another path. Both share the chunks."""
-    content = source_content(db, find(db, command.path), command.version, context)
+    content = source_content(db, find(db, command.path), command.version, context, under(command.readable))
     if isinstance(content, Rejected):
         return content
     target = find(db, command.to)
@@ -266,7 +271,7 @@ def apply_copy(db: sqlite3.Connection, command: Copy, context: Context) -> Resul
 
 
 def source_content(
-    db: sqlite3.Connection, source: Spot, wanted: Expected, context: Context
+    db: sqlite3.Connection, source: Spot, wanted: Expected, context: Context, readable: Readable = None
 ) -> Content | Rejected:
     """Return the content of the version to copy, by default the newest."""
     if source.folder is not None:
@@ -274,7 +279,7 @@ def source_content(
     if source.file is None:
         return missing(source.path)
     version = version_number(wanted)
-    content = content_of(db, source.file, version, context)
+    content = content_of(db, source.file, version, context, readable)
     if content is None or not is_expected(wanted, version or 0, content.number):
         return _no_version(source.path, wanted)
     return content
@@ -289,10 +294,15 @@ def write_copy(
     return write(db, spot, content, author, context)
 
 
-def content_of(db: sqlite3.Connection, file: int, version: int | None, context: Context) -> Content | None:
-    """Return the content of a file's version, or of its newest if None; None if it is not stored."""
-    row = db.execute(_OF_VERSION, (owner_of(db, file, version, context.level), version)).fetchone()
-    return row and Content(*row)
+def content_of(
+    db: sqlite3.Connection, file: int, version: int | None, context: Context, readable: Readable = None
+) -> Content | None:
+    """Return the content of a file's version, by default the newest; None unless stored and readable."""
+    owner = owner_of(db, file, version, context.level)
+    row = db.execute(_OF_VERSION, (owner, version)).fetchone()
+    if row is None or not may_read(db, owner, row[0], readable, context.level):
+        return None
+    return Content(*row[1:])
 
 
 def _no_version(path: str, version: Expected) -> Rejected:
@@ -436,6 +446,10 @@ def apply_move(db: sqlite3.Connection, command: Move, context: Context, tidy: Ti
     more_bytes = _size_of(db, source) - (_size_of(db, target) if overwrites else 0)
     if rejected := check_free(db, free, more_bytes, source.chain):
         return rejected
+    if trash_copy.is_needed(command.leave_copy, source, target):
+        if rejected := trash_copy.check(db, source, context):
+            return rejected
+        trash_copy.leave(db, source, command.author, context)
     if source.folder is not None:
         _detach_folder(db, source.folder, source, context)
         _attach_folder(db, source.folder, free, context)
@@ -493,10 +507,7 @@ def trash_file(
     """
     assert spot.file is not None
     keep_ms = rules_of(spot.chain).keep_ms if keep_ms is None else keep_ms
-    version, size_bytes = supersede(db, spot.file, keep_ms, context)
-    charge(db, spot.path, (spot.file, version), size_bytes, context)
-    add_version(db, spot.file, version + 1, 0, author, context)
-    add_to_trash(db, spot.path, FILE, spot.file, keep_ms, context, removal or context.revision)
+    size_bytes = retain_file(db, spot.path, spot.file, author, keep_ms, context, removal or context.revision)
     unlink(db, spot.chain[-1].number, spot.name, context)
     add_totals(db, spot.chain, -1, -size_bytes)
     return size_bytes
@@ -528,9 +539,7 @@ def apply_remove(db: sqlite3.Connection, command: Remove, context: Context, tidy
             delete_empty_folder(db, [*spot.chain, folder], context)
         else:
             keep_ms = rules_of([*spot.chain, folder]).keep_ms
-            add_to_trash(db, spot.path, FOLDER, folder.number, keep_ms, context, context.revision)
-            context.counts[OLD_BYTES] += size_bytes
-            charge(db, spot.path, (folder.number, 0), size_bytes, context)
+            retain_folder(db, spot.path, folder.number, size_bytes, keep_ms, context)
     tidy(db, spot.chain, context)
     context.emit(FileRemoved(command.path, _kind(spot)))
     return Ok(Removed(command.path, files, size_bytes))
@@ -603,8 +612,8 @@ def apply_restore(db: sqlite3.Connection, command: Restore, context: Context) ->
     target = find(db, command.to or command.path)
     if source.file is None:
         assert removal is not None
-        return _restore_folder(db, command.path, removal, target, context)
-    content = content_of(db, source.file, command.version, context)
+        return _restore_folder(db, command, removal, target, context)
+    content = content_of(db, source.file, command.version, context, under(command.readable))
     if content is None:
         return _no_version(command.path, command.version)
     expected = 0 if command.to is not None else None
@@ -618,14 +627,23 @@ def apply_restore(db: sqlite3.Connection, command: Restore, context: Context) ->
 
 
 def _restore_folder(
-    db: sqlite3.Connection, path: str, removal: Removal, target: Spot, context: Context
+    db: sqlite3.Connection, command: Restore, removal: Removal, target: Spot, context: Context
 ) -> Result:
     """Attach a deleted folder at `target`, unless that exists or would exceed a quota."""
     folder = removal.spot.folder
     assert folder is not None
     if rejected := check_free(db, target, folder.size_bytes, []):
         return rejected
-    record_folder_return(db, path, target.path, removal.number, context)
+    # The deleted folder has the retention of the folders above it, whether they still exist or not.
+    above = [*find(db, command.path).chain, *removal.spot.chain]
+    source = removal.spot._replace(path=command.path, chain=above)
+    if trash_copy.is_needed(command.leave_copy, source, target):
+        if rejected := trash_copy.check(db, source, context):
+            return rejected
+        location = location_of(db, folder.number)
+        assert location is not None
+        date_deletion(db, trash_copy.leave(db, source, command.author, context), location.until.time_ms)
+    record_folder_return(db, command.path, target.path, removal.number, context)
     if removal.is_within:
         _detach_folder(db, folder, removal.spot, context)
         release(db, (removal.spot.chain[0].number, 0), context, folder.size_bytes)

@@ -15,6 +15,7 @@ from raftos.state.domain import Context
 from raftos.state.domains.files.apply import add_to, check_target, content_of
 from raftos.state.domains.files.contents import add_content_reference
 from raftos.state.domains.files.empty_folders import restore_ancestors
+from raftos.state.domains.files.past import under
 from raftos.state.domains.files.replication import queue_content
 from raftos.state.domains.files.restore_types import (
     UNDO_MS,
@@ -48,7 +49,7 @@ def apply_restore_many(db: sqlite3.Connection, command: RestoreMany, context: Co
             was_written = item.path == item.to and (target.file is not None or not item.deletion)
             outcomes.append("changed" if was_written else "not_retained")
         elif item.version:
-            outcomes.append(_restore_file(db, item, target, command.author, ids, context))
+            outcomes.append(_restore_file(db, command, item, target, ids, context))
         else:
             outcomes.append(_restore_folder(db, item, target, ids, context))
         rows += FILE_ROWS + len(target.chain) + FOLDER_ROWS * len(target.missing)
@@ -75,10 +76,10 @@ def _is_at_path(db: sqlite3.Connection, item: RestoreItem) -> bool:
 
 
 def _restore_file(
-    db: sqlite3.Connection, item: RestoreItem, target: Spot, author: str, ids: Ids, context: Context
+    db: sqlite3.Connection, command: RestoreMany, item: RestoreItem, target: Spot, ids: Ids, context: Context
 ) -> RestoreOutcome:
     """Write a retained version as the next version at `target`, and return the outcome."""
-    content = content_of(db, item.subject, item.version, context)
+    content = content_of(db, item.subject, item.version, context, under(command.readable))
     if content is None:
         return "not_retained"
     if target.folder is not None or target.obstacle:
@@ -91,7 +92,7 @@ def _restore_file(
     chain = make_folders(db, target, ids, context)
     restore_ancestors(db, target, context)
     chain[-1] = msgspec.structs.replace(chain[-1], keep_ms=max(rules.keep_ms, UNDO_MS))
-    _, more_bytes = add_to(db, chain, target, content, author, ids, context)
+    _, more_bytes = add_to(db, chain, target, content, command.author, ids, context)
     add_totals(db, chain, int(target.file is None), more_bytes)
     return "ok"
 

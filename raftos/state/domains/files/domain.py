@@ -89,7 +89,7 @@ from raftos.state.domains.files.restore_types import (
     PlanRestore,
     RestoreMany,
 )
-from raftos.state.domains.files.retention import apply_expire
+from raftos.state.domains.files.retention import apply_expire, path_bytes
 from raftos.state.domains.files.spec import OLD_BYTES
 from raftos.state.domains.files.types import (
     ANSWERS,
@@ -232,7 +232,8 @@ SELECT (SELECT ifnull(sum(?1 + length(CAST(name AS BLOB))), 0) FROM file_entries
 
 def kept_bytes(db: sqlite3.Connection) -> int:
     """Return how many bytes the file tables add to the state size."""
-    return int(db.execute(_KEPT_BYTES, (ROW_BYTES,)).fetchone()[0]) + sizes_bytes(db) + rules_bytes(db)
+    [(rows_bytes,)] = db.execute(_KEPT_BYTES, (ROW_BYTES,))
+    return int(rows_bytes) + sizes_bytes(db) + rules_bytes(db) + path_bytes(db)
 
 
 # Consistency checks: stored folder sizes and reference counts must match the rows that they summarize

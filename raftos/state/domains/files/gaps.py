@@ -35,6 +35,12 @@ def record_gap(db: sqlite3.Connection, file: int, first: int, last: int, context
         db.execute(_WIDEN, (file, first, last))
 
 
+def replaced_at_ms(db: sqlite3.Connection, file: int, version: int) -> int | None:
+    """The cluster time at which a version was replaced or deleted; None if it is the newest."""
+    following = db.execute(_GAP_START, (file, version + 1)).fetchone()
+    return following[0] if following else None
+
+
 def version_before(db: sqlite3.Connection, file: int, time_ms: int) -> int:
     """The file's version just before a cluster time; 0 if it did not exist then, or NOT_RETAINED."""
     version, content = db.execute(_BEFORE, (file, time_ms)).fetchone() or (0, 0)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from contextlib import closing
 from functools import wraps
-from itertools import islice, takewhile
-from typing import TypeVar
+from itertools import chain, islice, takewhile
+from typing import Concatenate, ParamSpec, TypeVar
 
 from raftos.errors import Conflict, NotFound
 from raftos.state.clock import wall_of
@@ -42,6 +42,7 @@ from raftos.state.domains.files.multipart_types import (
     Parts,
     Uploads,
 )
+from raftos.state.domains.files.past import Readable, may_read
 from raftos.state.domains.files.replication import replication_due
 from raftos.state.domains.files.retention import current
 from raftos.state.domains.files.spec import copies_of
@@ -88,7 +89,7 @@ _NAMED = "AND e.name IN (SELECT value FROM json_each(?))"
 _LOG = f"""
 SELECT version, ifnull(bytes, 0), lower(hex(ifnull(sha256, x''))), author, {_TIME}, content = 0
 FROM file_versions LEFT JOIN file_contents ON id = content
-WHERE file = ?1 AND (?2 IS NULL OR version < ?2) ORDER BY version DESC LIMIT ?3
+WHERE file = ?1 AND (?2 IS NULL OR version < ?2) ORDER BY version DESC
 """  # noqa: S608
 _OPEN = f"""
 SELECT version, bytes, lower(hex(sha256)), {_TIME}, grp, content, headers
@@ -120,23 +121,23 @@ _EXPIRED_UPLOADS = (
 _DUE = "SELECT id FROM file_leaving WHERE due_ms <= ? ORDER BY due_ms, id LIMIT ?"
 
 
-QueryType = TypeVar("QueryType")
+Arguments = ParamSpec("Arguments")
 Response = TypeVar("Response")
 
 
 def in_one_transaction(
-    run_query: Callable[[sqlite3.Connection, QueryType], Response],
-) -> Callable[[sqlite3.Connection, QueryType], Response]:
+    run_query: Callable[Concatenate[sqlite3.Connection, Arguments], Response],
+) -> Callable[Concatenate[sqlite3.Connection, Arguments], Response]:
     """Wrap a query function in a read transaction, so that all its statements see one state."""
 
     @wraps(run_query)
-    def run(db: sqlite3.Connection, query: QueryType) -> Response:
+    def run(db: sqlite3.Connection, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Response:
         """Call the query function inside a transaction, and open one if necessary."""
         if db.in_transaction:
-            return run_query(db, query)
+            return run_query(db, *args, **kwargs)
         db.execute("BEGIN")
         try:
-            return run_query(db, query)
+            return run_query(db, *args, **kwargs)
         finally:
             db.execute("ROLLBACK")
 
@@ -183,28 +184,30 @@ def list_entries(db: sqlite3.Connection, query: List, names: list[str] | None) -
 
 
 @in_one_transaction
-def log(db: sqlite3.Connection, query: Log) -> Versions:
-    """Return a page of a file's versions, newest first, including those of its predecessors."""
-    file = _file_at(db, query.path)
-    rows = db.execute(_LOG, (file, query.before, query.limit)).fetchall()
-    for predecessor, last in predecessors(db, file):
-        if len(rows) == query.limit:
-            break
-        before = min(last + 1, query.before or last + 1)
-        rows += db.execute(_LOG, (predecessor, before, query.limit - len(rows)))
-    return Versions(
-        [
-            Kept(
-                version=version,
-                size_bytes=size_bytes,
-                sha256=sha256,
-                author=author,
-                modified_ms=modified_ms,
-                deleted=bool(deleted),
-            )
-            for version, size_bytes, sha256, author, modified_ms, deleted in rows
-        ]
-    )
+def log(db: sqlite3.Connection, query: Log, readable: Readable = None) -> Versions:
+    """Return a page of a file's readable versions, newest first, including those of its predecessors."""
+    with closing(_history(db, _file_at(db, query.path), query.before)) as history:
+        found = (kept for owner, kept in history if may_read(db, owner, kept.version, readable))
+        return Versions(list(islice(found, query.limit)))
+
+
+def _history(
+    db: sqlite3.Connection, file: int, before: int | None
+) -> Generator[tuple[int, Kept], None, None]:
+    """Yield a file's versions below `before`, each with the file under which it is stored."""
+    shared = ((each, min(last + 1, before or last + 1)) for each, last in predecessors(db, file))
+    for owner, end in chain([(file, before)], shared):
+        with closing(db.execute(_LOG, (owner, end))) as rows:
+            for version, size_bytes, sha256, author, modified_ms, deleted in rows:
+                kept = Kept(
+                    version=version,
+                    size_bytes=size_bytes,
+                    sha256=sha256,
+                    author=author,
+                    modified_ms=modified_ms,
+                    deleted=bool(deleted),
+                )
+                yield owner, kept
 
 
 def _file_at(db: sqlite3.Connection, path: str) -> int:
@@ -232,7 +235,7 @@ def policy(db: sqlite3.Connection, query: Policy) -> Policies:
 
 
 @in_one_transaction
-def open_file(db: sqlite3.Connection, query: Open) -> Opened:
+def open_file(db: sqlite3.Connection, query: Open, readable: Readable = None) -> Opened:
     """Return the metadata and segments of a file version. Raises NotFound, Conflict."""
     spot = find(db, query.path)
     if spot.folder is not None:
@@ -242,8 +245,9 @@ def open_file(db: sqlite3.Connection, query: Open) -> Opened:
         if query.version is None:
             raise NotFound(missing(query.path).message)
         file = _file_at(db, query.path)
-    row = db.execute(_OPEN, (owner_of(db, file, query.version), query.version)).fetchone()
-    if row is None:
+    owner = owner_of(db, file, query.version)
+    row = db.execute(_OPEN, (owner, query.version)).fetchone()
+    if row is None or (query.version is not None and not may_read(db, owner, query.version, readable)):
         raise NotFound(
             f"{shown(query.path)} has no stored version {query.version}; `raftos fs log` lists its versions"
         )

@@ -23,6 +23,7 @@ from raftos.state.domains.files.history import predecessors
 from raftos.state.domains.files.move_queries import merged_into, path_before
 from raftos.state.domains.files.moves import Moment
 from raftos.state.domains.files.occupants import Deletion, Occupant, occupants, queued_expiry
+from raftos.state.domains.files.past import Readable, may_read
 from raftos.state.domains.files.restore_types import (
     DeletedFile,
     DeletedFiles,
@@ -76,7 +77,9 @@ def list_deleted(db: sqlite3.Connection, query: ListDeleted) -> DeletedFiles:
     return list_deleted_under(db, query, [query.path])
 
 
-def list_deleted_under(db: sqlite3.Connection, query: ListDeleted, tops: Sequence[str]) -> DeletedFiles:
+def list_deleted_under(
+    db: sqlite3.Connection, query: ListDeleted, tops: Sequence[str], readable: Readable = None
+) -> DeletedFiles:
     """Return a page of the restorable deleted files at or under the paths `tops`.
 
     It reads nothing else, so that not even the cursor reveals another path.
@@ -88,7 +91,8 @@ def list_deleted_under(db: sqlite3.Connection, query: ListDeleted, tops: Sequenc
         if path.endswith("/"):
             continue
         for deletion, file in _last_of_each_history(db, path, candidates):
-            if row := db.execute(_NEWEST, (file,)).fetchone():
+            row = db.execute(_NEWEST, (file,)).fetchone()
+            if row and may_read(db, file, row[0], readable):
                 version, size_bytes = row
                 times = (deletion.time_ms, _expiry_ms(db, path, deletion, version))
                 deleted_ms, expires_ms = db.execute(_DATES, times).fetchone()
@@ -142,7 +146,7 @@ class _Source(NamedTuple):
     """0 for a folder; may be NOT_RETAINED."""
 
 
-def plan_restore(db: sqlite3.Connection, query: PlanRestore) -> RestorePlan:
+def plan_restore(db: sqlite3.Connection, query: PlanRestore, readable: Readable = None) -> RestorePlan:
     """Return a page of the items that bring a path back to its state at a time."""
     place = query.place if isinstance(query, PlanMoved) and query.place else query.path
     top = find(db, place)
@@ -163,7 +167,7 @@ def plan_restore(db: sqlite3.Connection, query: PlanRestore) -> RestorePlan:
         planned.add((origin, is_folder))
         to = (query.to or query.path).removesuffix("/") + origin.removeprefix(base) or "/"
         target = find(db, to)
-        step = _plan_folder(source, target) if is_folder else _plan_file(db, source, origin, target)
+        step = _plan_folder(source, target) if is_folder else _plan_file(db, source, origin, target, readable)
         if isinstance(step, str):
             plan.skipped[to] = step
         elif step and _is_too_long(step):
@@ -230,10 +234,10 @@ def _plan_folder(source: _Source, target: Spot) -> RestoreItem | RestoreOutcome 
 
 
 def _plan_file(
-    db: sqlite3.Connection, source: _Source, origin: str, target: Spot
+    db: sqlite3.Connection, source: _Source, origin: str, target: Spot, readable: Readable
 ) -> RestoreItem | RestoreOutcome | None:
     """Return the item that restores a file, the reason to skip it, or None if it is unchanged."""
-    if source.version == NOT_RETAINED:
+    if source.version == NOT_RETAINED or not may_read(db, source.subject, source.version, readable):
         return "not_retained"
     if target.folder is not None or target.obstacle:
         return "blocked"

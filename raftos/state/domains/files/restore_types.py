@@ -13,7 +13,7 @@ import msgspec
 from raftos.levels import MOVE_HISTORY_SINCE, RESTORE_AT_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Query, described
 from raftos.state.domains.files.conditions import check_expected, condition_level
-from raftos.state.domains.files.spec import Author, Path, check_file, check_path
+from raftos.state.domains.files.spec import Author, Path, ReadableField, check_file, check_path
 from raftos.state.limits import check_count, check_number
 
 MAX_RESTORED = 40
@@ -48,6 +48,7 @@ class RestoreMany(Command, frozen=True, tag="files.restore_many"):
 
     items: Annotated[tuple[RestoreItem, ...], described("The items.", minItems=1, maxItems=MAX_RESTORED)]
     author: Author = ""
+    readable: ReadableField = msgspec.UNSET
 
     def value_level(self) -> int:
         return condition_level(*(item.expect_version for item in self.items))

@@ -18,13 +18,14 @@ from typing import NamedTuple
 
 from raftos.levels import (
     COMPLETE_PURGE_SINCE,
+    MOVED_PAST_SINCE,
     RESTORE_AT_SINCE,
     SUBFOLDER_RETENTION_SINCE,
     VERSION_RETENTION_SINCE,
 )
 from raftos.state.command import MAX_ROWS, Ok, Result
 from raftos.state.domain import Context
-from raftos.state.domains.files.charges import CURRENT, release
+from raftos.state.domains.files.charges import CURRENT, charge, release
 from raftos.state.domains.files.chunk_types import Done, Expire
 from raftos.state.domains.files.contents import (
     CONTENT,
@@ -53,7 +54,7 @@ from raftos.state.domains.files.tree import (
     folder_of,
     unlink,
 )
-from raftos.state.tally import ROW_BYTES, STATE_BYTES
+from raftos.state.tally import ROW_BYTES, STATE_BYTES, enabled_level
 
 FILE = 0
 FOLDER = 1
@@ -81,6 +82,10 @@ FROM file_versions LEFT JOIN file_contents ON id = content
 WHERE file = ? AND version = ?
 """
 _DROP_VERSION = "DELETE FROM file_versions WHERE file = ? AND version = ?"
+_RECORD_PATH = "UPDATE file_versions SET retired_path = ? WHERE file = ? AND version = ?"
+_PATH_BYTES = """
+SELECT ifnull(length(CAST(retired_path AS BLOB)), 0) FROM file_versions WHERE file = ? AND version = ?
+"""
 _ADD_TRASH = "INSERT INTO file_trash (id, path, kind, subject) VALUES (?, ?, ?, ?)"
 _ADD_DATED_TRASH = "INSERT INTO file_trash (id, path, kind, subject, time_ms) VALUES (?, ?, ?, ?, ?)"
 _DELETE_TRASH = "DELETE FROM file_trash WHERE id = ? RETURNING subject"
@@ -154,12 +159,55 @@ def add_version(
     context.counts[STATE_BYTES] += ROW_BYTES + len(headers)
 
 
-def supersede(db: sqlite3.Connection, file: int, keep_ms: int, context: Context) -> tuple[int, int]:
+def supersede(
+    db: sqlite3.Connection, path: str, file: int, keep_ms: int, context: Context
+) -> tuple[int, int]:
     """Make a file's newest version an old one that expires after `keep_ms`; return its number and size."""
     version, _, size_bytes = current(db, file)
     schedule_expiry(db, context.time_ms + keep_ms, VERSION, file, version)
+    _record_path(db, path, file, version, context)
     context.counts[OLD_BYTES] += size_bytes
     return version, size_bytes
+
+
+def _record_path(db: sqlite3.Connection, path: str, file: int, version: int, context: Context) -> None:
+    """Record where a version stops being the newest, which decides who may read it (`past.py`)."""
+    if context.level >= MOVED_PAST_SINCE:
+        db.execute(_RECORD_PATH, (path, file, version))
+        context.counts[STATE_BYTES] += len(path.encode())
+
+
+def path_bytes(db: sqlite3.Connection) -> int:
+    """Return how many bytes the recorded paths of versions add to the state size."""
+    if enabled_level(db) < MOVED_PAST_SINCE:
+        return 0
+    [(size_bytes,)] = db.execute("SELECT total(length(CAST(retired_path AS BLOB))) FROM file_versions")
+    return int(size_bytes)
+
+
+def retain_file(
+    db: sqlite3.Connection, path: str, file: int, author: str, keep_ms: int, context: Context, number: int
+) -> int:
+    """Record a file's deletion as the trash entry `number`, and return the file's size."""
+    version, size_bytes = supersede(db, path, file, keep_ms, context)
+    charge(db, path, (file, version), size_bytes, context)
+    add_version(db, file, version + 1, 0, author, context)
+    add_to_trash(db, path, FILE, file, keep_ms, context, number)
+    return size_bytes
+
+
+def retain_folder(
+    db: sqlite3.Connection, path: str, folder: int, size_bytes: int, keep_ms: int, context: Context
+) -> None:
+    """Record the deletion of a folder that is not empty, under the command's revision."""
+    add_to_trash(db, path, FOLDER, folder, keep_ms, context, context.revision)
+    context.counts[OLD_BYTES] += size_bytes
+    charge(db, path, (folder, 0), size_bytes, context)
+
+
+def date_deletion(db: sqlite3.Connection, number: int, deleted_ms: int) -> None:
+    """Set the time at which a trash entry's files left their path. That does not change their expiry."""
+    db.execute(_DATE_TRASH, (deleted_ms, number))
 
 
 def add_to_trash(
@@ -261,6 +309,8 @@ def drop_version(
 ) -> None:
     """Delete a version, given as a `VersionRow`, and release its content and its charges."""
     version, content, size_bytes, headers = found
+    if context.level >= MOVED_PAST_SINCE:
+        context.counts[STATE_BYTES] -= db.execute(_PATH_BYTES, (file, version)).fetchone()[0]
     db.execute(_DROP_VERSION, (file, version))
     release(db, (file, version), context)
     context.counts[STATE_BYTES] -= ROW_BYTES + headers
@@ -361,10 +411,11 @@ def _separate_file(db: sqlite3.Connection, spot: Spot, deleted_ms: int, context:
     assert spot.file is not None
     version, _, size_bytes = current(db, spot.file)
     schedule_expiry(db, context.time_ms, VERSION, spot.file, version)
+    _record_path(db, spot.path, spot.file, version, context)
     db.execute(_NEW_VERSION_WITH_GAP, (spot.file, version + 1, 0, deleted_ms, "", b""))
     context.counts[STATE_BYTES] += ROW_BYTES
     add_to_trash(db, spot.path, FILE, spot.file, 0, context, _SEPARATED_IDS + spot.file)
-    db.execute(_DATE_TRASH, (deleted_ms, _SEPARATED_IDS + spot.file))
+    date_deletion(db, _SEPARATED_IDS + spot.file, deleted_ms)
     unlink(db, spot.chain[-1].number, spot.name, context)
     add_totals(db, spot.chain, -1, -size_bytes)
     release(db, (spot.chain[0].number, 0), context, size_bytes)

@@ -17,13 +17,16 @@ than a thousand rows; an empty content has one segment without chunks.
 from __future__ import annotations
 
 import re
-from typing import Annotated
+from typing import Annotated, Literal
+
+from msgspec import UnsetType
 
 from raftos.common.limits import CHUNK_BYTES as CHUNK_BYTES
 from raftos.errors import InvalidInput, TooLarge
-from raftos.levels import FIRST_LEVEL, S3_KEYS_SINCE
+from raftos.levels import FIRST_LEVEL, MOVED_PAST_SINCE, S3_KEYS_SINCE
 from raftos.state.command import described
 from raftos.state.compat.messages import reworded
+from raftos.state.features import since
 from raftos.state.limits import check_count, check_text
 
 MAX_CHUNKS = 400
@@ -88,6 +91,21 @@ Sha256 = Annotated[
 Headers = Annotated[
     dict[str, str],
     described(f"File metadata, by name: up to {MAX_HEADERS_BYTES} bytes in total."),
+]
+
+MAX_COPIED_VERSIONS = 10_000
+"""The versions and folders that a move can leave in the trash. Other writes wait for that copy."""
+
+LeaveCopy = Literal["always", "if_retention_shrinks"]
+LeaveCopyField = Annotated[
+    LeaveCopy | UnsetType,
+    described("When the source stays restorable; the member sets it."),
+    since(MOVED_PAST_SINCE),
+]
+ReadableField = Annotated[
+    tuple[str, ...] | UnsetType,
+    described("The folders whose old versions the caller may read; the member sets it."),
+    since(MOVED_PAST_SINCE),
 ]
 
 

@@ -37,7 +37,9 @@ from raftos.state.domains.files.spec import (
     SEGMENT_BYTES,
     Author,
     Headers,
+    LeaveCopyField,
     Path,
+    ReadableField,
     Sha256,
     check_file,
     check_headers,
@@ -156,6 +158,7 @@ class Move(Command, frozen=True, tag="files.move"):
     to: Annotated[str, described("The new path.", examples=["/docs/b.txt"])]
     replace: Annotated[bool, described("Overwrite a file at the new path.")] = False
     author: Author = ""
+    leave_copy: LeaveCopyField = msgspec.UNSET
 
     def value_level(self) -> int:
         return path_level(self.path, self.to)
@@ -183,6 +186,7 @@ class Copy(Command, frozen=True, tag="files.copy"):
     headers: Annotated[
         dict[str, str] | None, described("The headers of the copy; defaults to those of the source.")
     ] = None
+    readable: ReadableField = msgspec.UNSET
 
     def value_level(self) -> int:
         return max(path_level(self.path, self.to), condition_level(self.version, self.expect_version))
@@ -230,6 +234,8 @@ class Restore(Command, frozen=True, tag="files.restore"):
     version: VersionNumber = None
     to: Annotated[str | None, described("The destination; defaults to the same path.")] = None
     author: Author = ""
+    readable: ReadableField = msgspec.UNSET
+    leave_copy: LeaveCopyField = msgspec.UNSET
 
     def value_level(self) -> int:
         return path_level(self.path, self.to or "")

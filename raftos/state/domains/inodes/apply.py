@@ -23,6 +23,7 @@ from raftos.state.domains.files import (
     apply,
     groups_of,
     is_derived,
+    trash_copy,
     tree,
     without_sync_metadata,
 )
@@ -212,15 +213,19 @@ def apply_rename(db: sqlite3.Connection, command: RenameInode, context: Context)
     more_bytes = source.folder.size_bytes if source.folder else inode.size_bytes
     more_bytes -= replaced.size_bytes if replaced else 0
     _require(apply.check_free(db, target._replace(file=None, folder=None), more_bytes, source.chain))
+    leaves_copy = trash_copy.is_needed(command.leave_copy, source, target)
     if source.file is not None:
         is_backup = target.name in [source.name + suffix for suffix in BACKUP_SUFFIXES]
         has_history = db.execute(_HAS_HISTORY, (source.file,)).fetchone() is not None
         if replaced or is_backup or (not has_history and apply.deleted_files(db, command.to, context)):
-            _move_as_version(db, source, target, command.author, context, retain=is_backup or has_history)
+            retain = is_backup or has_history or leaves_copy
+            _move_as_version(db, source, target, command.author, context, retain=retain)
             return _changed(_give_number(db, command.to, inode.number), replaced, context)
     elif replaced:
+        if leaves_copy:  # The move must not be rejected once the empty folder is deleted.
+            _require(trash_copy.check(db, source, context))
         apply.apply_remove(db, Remove(command.to), context, tree.keep_parent)
-    move = Move(command.path, command.to, author=command.author)
+    move = Move(command.path, command.to, author=command.author, leave_copy=command.leave_copy)
     _require(apply.apply_move(db, move, context, tree.keep_parent))
     return _changed(inode_at(db, tree.find(db, command.to)), replaced, context)
 

@@ -11,6 +11,7 @@ from raftos.state.command import MAX_ROWS
 from raftos.state.domains.files import Opened, fixed_sizes
 from raftos.state.domains.files.chunk_sizes import stored_sizes
 from raftos.state.domains.files.contents import SEGMENT_BITS, hashes_in
+from raftos.state.domains.files.past import location_of, may_read
 from raftos.state.domains.files.queries import pieces_of
 from raftos.state.domains.files.tree import find, missing
 from raftos.state.domains.inodes.rows import entries, inode_at, parent_of, path_to, subject_of
@@ -28,8 +29,10 @@ from raftos.state.limits import shown
 
 Visible = Callable[[str], bool]
 
-_HAS_CONTENT = "SELECT 1 FROM file_versions WHERE content = ? AND file = ?"
-_USERS = "SELECT DISTINCT file FROM file_versions WHERE content = ? LIMIT 100"
+_AT_PATH = (
+    "SELECT file, version FROM file_versions WHERE content = ? AND file = ? ORDER BY version DESC LIMIT 100"
+)
+_USERS = "SELECT file, max(version) FROM file_versions WHERE content = ? GROUP BY file LIMIT 100"
 _CONTENT = "SELECT bytes, lower(hex(sha256)), grp FROM file_contents WHERE id = ?"
 
 
@@ -53,11 +56,9 @@ def list_inodes(db: sqlite3.Connection, query: ListInodes, visible: Visible = bo
 def open_content(db: sqlite3.Connection, query: OpenContent, visible: Visible = bool) -> Opened:
     """Open a content by id. Raises NotFound unless it belongs to a version at a visible path."""
     row = db.execute(_CONTENT, (query.content,)).fetchone()
-    paths = (
-        path_to(db, file, or_deleted=True) for (file,) in db.execute(_USERS, (query.content,)).fetchall()
-    )
-    is_at_path = db.execute(_HAS_CONTENT, (query.content, find(db, query.path).file)).fetchone()
-    if not (row and ((is_at_path and visible(query.path)) or any(each and visible(each) for each in paths))):
+    at_path = db.execute(_AT_PATH, (query.content, find(db, query.path).file)).fetchall()
+    versions = at_path + db.execute(_USERS, (query.content,)).fetchall()
+    if not (row and any(_is_visible(db, file, version, visible) for file, version in versions)):
         raise NotFound(f"this version of {shown(query.path)} is no longer retained; open the file again")
     size_bytes, sha256, group = row
     return Opened(
@@ -71,6 +72,12 @@ def open_content(db: sqlite3.Connection, query: OpenContent, visible: Visible = 
         segments=pieces_of(db, query.content),
         headers={},
     )
+
+
+def _is_visible(db: sqlite3.Connection, file: int, version: int, visible: Visible) -> bool:
+    """Whether a version could also be opened by its number, where its file is now or was deleted."""
+    location = location_of(db, file)
+    return location is not None and visible(location.path) and may_read(db, file, version, visible)
 
 
 def layout(db: sqlite3.Connection, query: GetLayout, visible: Visible = bool) -> ChunkLayout:

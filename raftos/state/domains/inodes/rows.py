@@ -13,7 +13,8 @@ from typing import Any
 from raftos.state.clock import wall_of
 from raftos.state.domains.files import MAX_MTIME_NS, Attributes, is_link
 from raftos.state.domains.files.apply import decode_headers
-from raftos.state.domains.files.tree import ROOT, Spot
+from raftos.state.domains.files.past import location_of
+from raftos.state.domains.files.tree import Spot
 from raftos.state.domains.inodes.types import MAX_OWNER, Inode
 
 _SELECT = f"""
@@ -92,14 +93,7 @@ def subject_of(db: sqlite3.Connection, number: int) -> int | None:
     return row[0] if row else None
 
 
-def path_to(db: sqlite3.Connection, subject: int | None, *, or_deleted: bool = False) -> str | None:
-    """The path of the file or folder with an id. A deleted one has the path at which it was deleted."""
-    path = ""
-    while subject != ROOT:
-        row = db.execute("SELECT parent, name FROM file_entries WHERE id = ?", (subject,)).fetchone()
-        if row is None:
-            trashed = db.execute("SELECT path FROM file_trash WHERE subject = ?", (subject,)).fetchone()
-            return trashed[0] + path if trashed and or_deleted else None
-        subject = row[0]
-        path = f"/{row[1].removesuffix('/')}{path}"
-    return path or "/"
+def path_to(db: sqlite3.Connection, subject: int | None) -> str | None:
+    """The path of the file or folder with an id, unless it is deleted."""
+    location = None if subject is None else location_of(db, subject)
+    return None if location is None or location.is_deleted else location.path

@@ -24,6 +24,7 @@ from raftos.state.domains.files import (
     check_sha256,
     check_upload,
 )
+from raftos.state.domains.files.spec import LeaveCopyField
 from raftos.state.domains.files.types import Set
 from raftos.state.limits import check_count, check_integers, check_name, check_number
 
@@ -150,6 +151,7 @@ class RenameInode(InodeCommand, frozen=True, kw_only=True, tag="inodes.rename"):
     to: Annotated[str, described("The new path.", examples=["/docs/b.txt"])]
     to_parent: Annotated[int, described("The inode number of the new folder; 0 for any.", minimum=0)] = 0
     replace: Annotated[bool, described("Overwrite a file, or an empty folder.")] = False
+    leave_copy: LeaveCopyField = msgspec.UNSET
 
     def validate(self) -> None:
         InodeCommand.validate(self)
