@@ -362,6 +362,7 @@ CREATE TABLE file_versions (
     PRIMARY KEY (file, version)
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX file_versions_content ON file_versions (content);  -- level 6
+CREATE INDEX file_versions_retired ON file_versions (retired_path) WHERE retired_path IS NOT NULL;  -- level 14
 
 CREATE TABLE former_nodes (  -- level 14
     name TEXT PRIMARY KEY,

@@ -18,4 +18,5 @@ ACTIONS: tuple[str | Callable[[sqlite3.Connection], None], ...] = (
     notice BLOB NOT NULL
 ) STRICT""",
     "ALTER TABLE file_versions ADD COLUMN retired_path TEXT",
+    "CREATE INDEX file_versions_retired ON file_versions (retired_path) WHERE retired_path IS NOT NULL",
 )

@@ -219,3 +219,17 @@ def test_move_that_is_too_large_changes_nothing(tmp_path, monkeypatch):
             assert [each.name async for each in team.ann.files.ls("/home/ann")] == ["empty"]
 
     run(tmp_path, scenario)
+
+
+def test_purge_of_the_source_erases_the_drafts_that_were_moved(tmp_path):
+    async def scenario(api, admin):
+        async with people(api, admin) as team:
+            await team.ann.files.put("/home/ann/r", DRAFT)
+            await team.ann.files.put("/home/ann/r", b"clean")
+            await team.ann.files.mv("/home/ann/r", "/lab/r")
+            await team.bob.files.put("/lab/r", b"newer")
+            assert await team.ann.files.retained_bytes("/home/ann") == len(DRAFT)
+            assert (await team.ann.files.purge("/home/ann")).size_bytes == len(DRAFT)
+            assert [each.version for each in await admin.files.log("/lab/r")] == [3, 2]
+
+    run(tmp_path, scenario)

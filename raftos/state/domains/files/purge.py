@@ -9,15 +9,18 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterator
+from functools import lru_cache
 from itertools import chain
 
 from msgspec import UNSET
 
-from raftos.levels import COMPLETE_PURGE_SINCE, OWN_PURGE_SINCE
+from raftos.levels import COMPLETE_PURGE_SINCE, MOVED_PAST_SINCE, OWN_PURGE_SINCE
 from raftos.state.command import MAX_ROWS, Ok, Result
 from raftos.state.domain import Context
 from raftos.state.domains.files.charges import QUOTAS, release
 from raftos.state.domains.files.contents import CONTENT, PURGED_CONTENT, TREE, schedule_expiry
+from raftos.state.domains.files.gaps import record_gap
+from raftos.state.domains.files.past import location_of
 from raftos.state.domains.files.purge_queue import CURSOR, QueueStep
 from raftos.state.domains.files.purge_types import Purge, Purged, Retained, RetainedSize
 from raftos.state.domains.files.retention import (
@@ -26,6 +29,8 @@ from raftos.state.domains.files.retention import (
     IS_PURGED,
     current,
     drop_file,
+    drop_version,
+    find_version,
     remove_from_trash,
 )
 from raftos.state.domains.files.spec import OLD_BYTES, READERS_MS, parts_of
@@ -46,6 +51,11 @@ _TRASH = tuple(
     for condition in ("path = ?1", "path > ?1 || '/' AND path < ?1 || '0'")
 )
 """Deletions at a path, and under it: `0` follows `/`."""
+_RETIRED = tuple(
+    f"SELECT file, version FROM file_versions WHERE {condition} ORDER BY retired_path, file, version"  # noqa: S608
+    for condition in ("retired_path = ?1", "retired_path > ?1 || '/' AND retired_path < ?1 || '0'")
+)
+"""The versions that were replaced or deleted at a path, and under it, wherever their files are now."""
 _OLD = "SELECT 1 FROM file_versions WHERE file = ? LIMIT ? OFFSET 1"
 _TREES = "SELECT subject FROM file_trash WHERE path = ? AND kind = ? ORDER BY id"
 _HURRY = """
@@ -131,7 +141,7 @@ class _Step:
 
     def at_path(self) -> Iterator[int]:
         """Erase everything that is retained at or under the path, and yield the rows that each step took."""
-        return chain(self.trash(), self.inside_deleted_folders(), self.old_versions())
+        return chain(self.trash(), self.inside_deleted_folders(), self.old_versions(), self.moved_versions())
 
     def trash(self) -> Iterator[int]:
         """Erase the trash entries at or under the path, and yield the rows that each step took."""
@@ -176,6 +186,18 @@ class _Step:
             self.after = name
             yield 1
 
+    def moved_versions(self) -> Iterator[int]:
+        """Erase the versions that were replaced here before their files moved, and yield each one's rows."""
+        for query in _RETIRED if self._context.level >= MOVED_PAST_SINCE else ():
+            while row := self._db.execute(f"{query} LIMIT 1", (self._path.removesuffix("/"),)).fetchone():
+                file, version = row
+                found = find_version(self._db, file, version)
+                assert found is not None
+                record_gap(self._db, file, version, version, self._context)
+                drop_version(self._db, file, found, self._context, is_purged=True)
+                self.size_bytes += found.size_bytes
+                yield 1 + VERSION_ROWS
+
     def released(self) -> Iterator[int]:
         """Make expired contents due immediately, and yield the rows that each step took.
 
@@ -216,6 +238,21 @@ def _inside_deleted_folders(db: sqlite3.Connection, path: str) -> Iterator[Spot]
                 yield spot
 
 
+def _moved_bytes(db: sqlite3.Connection, path: str) -> int:
+    """Measure the versions that were replaced at or under a path, and whose files are now elsewhere."""
+    if enabled_level(db) < MOVED_PAST_SINCE:
+        return 0
+
+    @lru_cache(maxsize=1)  # A file's versions are consecutive.
+    def has_moved(file: int) -> bool:
+        location = location_of(db, file)
+        return location is not None and not f"{location.path}/".startswith(f"{path}/")
+
+    retired = (row for query in _RETIRED for row in db.execute(query, (path,)))
+    moved = (find_version(db, file, version) for file, version in retired if has_moved(file))
+    return sum(each.size_bytes for each in moved if each)
+
+
 def retained(db: sqlite3.Connection, query: Retained) -> RetainedSize:
     """Measure the deleted files and old versions at or under a path.
 
@@ -232,6 +269,7 @@ def retained(db: sqlite3.Connection, query: Retained) -> RetainedSize:
     roots = [spot.folder.number if spot.folder else spot.file for spot in spots]
     roots += [subject for where in _TRASH for _, _, _, subject in db.execute(where, (query.path,))]
     size_bytes = sum(db.execute(_BYTES, (root,)).fetchone()[0] for root in roots)
+    size_bytes += _moved_bytes(db, query.path)
     if live.file is not None:
         size_bytes -= current(db, live.file).size_bytes
     return RetainedSize(
