@@ -231,7 +231,8 @@ CREATE TABLE file_folders (
     mtime_ns INTEGER,  -- level 4
     changed_us INTEGER,  -- level 6
     uid INTEGER,  -- level 6
-    gid INTEGER  -- level 6
+    gid INTEGER,  -- level 6
+    is_keep_chosen INTEGER  -- level 14
 ) STRICT;
 CREATE INDEX file_folders_keep ON file_folders (keep_ms) WHERE keep_ms > 0;  -- level 9
 CREATE INDEX file_folders_quota ON file_folders (quota_bytes) WHERE quota_bytes > 0;  -- level 8

@@ -47,6 +47,7 @@ class StoredFolder(msgspec.Struct, frozen=True):
     gid: int | None = None
     copies: int | None = None
     keep_ms: int | None = None
+    is_keep_chosen: int | None = None
     quota_bytes: int | None = None
 
 

@@ -20,6 +20,8 @@ from functools import partial
 from itertools import chain
 from typing import Any, NamedTuple, Protocol, TypeVar
 
+from msgspec import UNSET
+
 from raftos.common.pipeline import PipelineDepth
 from raftos.errors import NotReady, OutcomeUnknown, RaftosError, error_for
 from raftos.state.command import Command
@@ -62,6 +64,7 @@ class BundleItem(NamedTuple):
     sha256: str
     expect_version: Expected = None
     headers: dict[str, str] = {}  # noqa: RUF012 - never mutated
+    by_s3: bool = False
 
 
 class BundleTransport(Protocol):
@@ -196,6 +199,7 @@ class Bundler:
                 sha256=each.sha256,
                 expect_version=each.expect_version,
                 headers=each.headers,
+                by_s3=each.by_s3 or UNSET,
             )
             for place, each in enumerate(files)
         )

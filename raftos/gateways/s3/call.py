@@ -15,6 +15,8 @@ from typing import Any, TypeVar
 from urllib.parse import quote
 from xml.etree.ElementTree import Element as Node
 
+import msgspec
+
 from raftos.api.http.connection import Request
 from raftos.api.http.responses import Response
 from raftos.errors import Conflict, InvalidInput, NotFound, TooLarge, Unavailable
@@ -25,11 +27,13 @@ from raftos.gateways.s3.bodies import Body
 from raftos.gateways.s3.errors import S3Error
 from raftos.gateways.s3.sigv4 import Claim
 from raftos.gateways.s3.xml import XML, Element, Malformed, check_children, parse, render
+from raftos.levels import BUCKET_RETENTION_SINCE
 from raftos.member.member import Member
 from raftos.member.policy.files import require_visible
 from raftos.rpc.base import Identity
 from raftos.state.command import MAX_ROWS, Command, Query
 from raftos.state.domains import files
+from raftos.state.tally import CLUSTER_LEVEL
 
 Value = TypeVar("Value")
 
@@ -99,8 +103,15 @@ class Call:
         deadline = time.monotonic() + member.config.request_timeout_ms / 1000
         return await member.query_one(self.who, query, deadline)
 
+    @property
+    def marks_writes(self) -> bool:
+        """Whether commands can say that they are S3's, so that a bucket does not retain what they remove."""
+        return self.space.member.machine.tallies[CLUSTER_LEVEL] >= BUCKET_RETENTION_SINCE
+
     async def commit(self, command: Command, answer: type[Value]) -> Value:
         """Commit a command as the client, and return its result. Raises RaftosError."""
+        if isinstance(command, files.Commit | files.Copy | files.Join | files.Remove) and self.marks_writes:
+            command = msgspec.structs.replace(command, by_s3=True)
         return await self.files.uploads.submit(self.who, command, answer)
 
     async def require_bucket(self, bucket: str = "") -> None:

@@ -52,6 +52,7 @@ from raftos.rpc.cluster import (
     REMOVE,
     CancelRemoval,
     Changed,
+    CurrentMembership,
     Join,
     Joined,
     Known,
@@ -65,6 +66,7 @@ from raftos.state.domains import members
 from raftos.state.domains.access import Use
 from raftos.state.domains.volumes import ListVolumes, Volumes
 from raftos.state.domains.volumes.removal import require_no_volumes
+from raftos.state.tally import EVENTS_RESUMED
 
 RETRY_S = 0.05
 """Delay before retrying a membership change that is blocked by another one."""
@@ -89,9 +91,11 @@ class MembershipService:
             CANCEL_REMOVAL.by(self.cancel_removal),
         )
 
-    async def show(self, _: ShowMembers, _who: Identity, deadline: float) -> Membership:
+    async def show(self, _: ShowMembers, _who: Identity, deadline: float) -> CurrentMembership:
         """Return the cluster's members, read linearizably. Raises NoQuorum, NotReady."""
-        return await self._show(deadline)
+        found = await self._show(deadline)
+        history = self._member.machine.tallies[EVENTS_RESUMED]
+        return CurrentMembership(found.cluster, found.cluster_id, found.items, history)
 
     async def _show(self, deadline: float) -> Membership:
         await self._member.consensus.read_barrier(deadline)

@@ -19,4 +19,5 @@ ACTIONS: tuple[str | Callable[[sqlite3.Connection], None], ...] = (
 ) STRICT""",
     "ALTER TABLE file_versions ADD COLUMN retired_path TEXT",
     "CREATE INDEX file_versions_retired ON file_versions (retired_path) WHERE retired_path IS NOT NULL",
+    "ALTER TABLE file_folders ADD COLUMN is_keep_chosen INTEGER",
 )

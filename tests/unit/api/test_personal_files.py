@@ -140,7 +140,8 @@ def test_purge_needs_the_owners_own_login_and_grant(tmp_path):
 
 def test_owners_purge_is_audited_and_spares_expired_contents_of_others(tmp_path):
     async def scenario(api, admin):
-        await api.member.submit_own(files.Mkdir("/bucket", keep_ms=0), 1e9)
+        await admin.files.mkdir("/bucket")
+        await admin.files.set("/bucket", keep_s=0)
         for content in (b"old", b"newer"):
             await admin.files.put("/bucket/f", content)
         for command in await api.member.reads.due(api.consensus.cluster_time_ms()):

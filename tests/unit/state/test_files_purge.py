@@ -100,7 +100,8 @@ def expire_once(cluster):
 @pytest.mark.parametrize("rounds", range(6))
 def test_purge_releases_a_bucket_however_far_its_expiry_has_come(cluster, monkeypatch, rounds):
     monkeypatch.setattr(retention, "_MAX_STEP_ITEMS", 2)
-    cluster.ok(files.Mkdir("/bucket", keep_ms=0))
+    cluster.ok(files.Mkdir("/bucket"))
+    cluster.ok(files.Set("/bucket", keep_ms=0))
     put_many(cluster, {"/bucket/a/f": "a", "/bucket/b": "b", "/bucket/c": "c", "/bucket/d/e/f": "d"})
     cluster.ok(files.Remove("/bucket", recursive=True))
     for _ in range(rounds):
@@ -115,7 +116,8 @@ def test_purge_releases_a_bucket_however_far_its_expiry_has_come(cluster, monkey
 @pytest.mark.parametrize("steps_before", range(1, 9))
 def test_version_that_expires_during_the_purge_of_its_folder_is_released(cluster, monkeypatch, steps_before):
     monkeypatch.setattr(purging, "STEP_ROWS", 1)
-    cluster.ok(files.Mkdir("/bucket", keep_ms=0))
+    cluster.ok(files.Mkdir("/bucket"))
+    cluster.ok(files.Set("/bucket", keep_ms=0))
     for text in "ab":
         put(cluster, "/bucket/x/y/f", text)
     cluster.ok(files.Remove("/bucket", recursive=True))
@@ -138,7 +140,8 @@ def steps_until(cluster, path, stage):
 
 def test_contents_that_expire_after_the_start_wait_for_their_readers(history, monkeypatch):
     monkeypatch.setattr(purging, "STEP_ROWS", 1)
-    history.ok(files.Mkdir("/bucket", keep_ms=0))
+    history.ok(files.Mkdir("/bucket"))
+    history.ok(files.Set("/bucket", keep_ms=0))
     put(history, "/bucket/f", "x")
     after = steps_until(history, "/d", "/purged/")
     put(history, "/bucket/f", "y")
@@ -168,7 +171,8 @@ def test_repeated_purge_finishes_an_interrupted_one(history, monkeypatch):
 
 @pytest.mark.parametrize("after", ["", "/expired/999999"])
 def test_users_purge_spares_expired_contents_and_says_so(history, after):
-    history.ok(files.Mkdir("/bucket", keep_ms=0))
+    history.ok(files.Mkdir("/bucket"))
+    history.ok(files.Set("/bucket", keep_ms=0))
     put(history, "/bucket/f", "x")
     assert "spared_expired" not in history.ok(files.Purge("/d", only_path=True))
     assert chunks_known(history) == set("bghx")

@@ -25,7 +25,8 @@ def deleted(cluster, path):
 def test_copy_lasts_for_the_retention_of_the_source(cluster):
     put(cluster, "/lab/d/f", "a")
     cluster.ok(files.Set("/lab", keep_ms=5 * HOUR_MS))
-    cluster.ok(files.Mkdir("/scratch", keep_ms=0))
+    cluster.ok(files.Mkdir("/scratch"))
+    cluster.ok(files.Set("/scratch", keep_ms=0))
     cluster.ok(files.Move("/lab/d", "/scratch/d", leave_copy="if_retention_shrinks"))
     cluster.ok(files.Remove("/scratch/d", recursive=True))
     for hours, expected in ((4, ["/lab/d/f"]), (2, []), (2, [])):

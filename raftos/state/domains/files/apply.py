@@ -17,6 +17,7 @@ from raftos.state.command import Event, Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
 from raftos.state.domains.files import trash_copy
+from raftos.state.domains.files.bucket_retention import record_choice, retention_ms
 from raftos.state.domains.files.charges import charge_write, check_retained, release
 from raftos.state.domains.files.conditions import Expected, is_expected, version_number
 from raftos.state.domains.files.contents import add_content_reference, seal, wrong_upload_kind
@@ -145,11 +146,13 @@ def write(
     author: str,
     context: Context,
     event: Event | None = None,
+    *,
+    by_s3: bool = False,
 ) -> Written:
     """Write `content`, whose reference count the caller has raised, as the next file version at `spot`."""
     ids = Ids(context)
     chain = make_folders(db, spot, ids, context)
-    version, more_bytes = add_to(db, chain, spot, content, author, ids, context, event)
+    version, more_bytes = add_to(db, chain, spot, content, author, ids, context, event, by_s3=by_s3)
     add_totals(db, chain, int(spot.file is None), more_bytes)
     return Written(spot.path, version, content.size_bytes, content.sha256)
 
@@ -163,6 +166,8 @@ def add_to(
     ids: Ids,
     context: Context,
     event: Event | None = None,
+    *,
+    by_s3: bool = False,
 ) -> tuple[int, int]:
     """Add a version to a file whose folder exists, without updating its ancestors' file and byte counts.
 
@@ -173,7 +178,8 @@ def add_to(
         before = 0
     else:
         file = spot.file
-        version, before = supersede(db, spot.path, file, rules_of(chain).keep_ms, context)
+        keep_ms = retention_ms(db, chain, context, by_s3=by_s3)
+        version, before = supersede(db, spot.path, file, keep_ms, context)
     if version:
         charge_write(db, spot.path, file, content.number, context)
     add_version(db, file, version + 1, content.number, author, context, content.headers)
@@ -253,7 +259,7 @@ def apply_commit(db: sqlite3.Connection, command: Commit, context: Context) -> R
         return rejected
     seal(db, number, segments, command.sha256, context)
     content = Content(number, size_bytes, command.sha256, encode_headers(command.headers))
-    return Ok(write(db, spot, content, command.author, context))
+    return Ok(write(db, spot, content, command.author, context, by_s3=bool(command.by_s3)))
 
 
 def apply_copy(db: sqlite3.Connection, command: Copy, context: Context) -> Result:
@@ -267,7 +273,7 @@ def apply_copy(db: sqlite3.Connection, command: Copy, context: Context) -> Resul
         return rejected
     if command.headers is not None:
         content = content._replace(headers=encode_headers(command.headers))
-    return Ok(write_copy(db, target, content, command.author, context))
+    return Ok(write_copy(db, target, content, command.author, context, by_s3=bool(command.by_s3)))
 
 
 def source_content(
@@ -286,12 +292,18 @@ def source_content(
 
 
 def write_copy(
-    db: sqlite3.Connection, spot: Spot, content: Content, author: str, context: Context
+    db: sqlite3.Connection,
+    spot: Spot,
+    content: Content,
+    author: str,
+    context: Context,
+    *,
+    by_s3: bool = False,
 ) -> Written:
     """Write another file's content as the next version at `spot`."""
     add_content_reference(db, content.number)
     replicate_content(db, content.number, spot.chain, context)
-    return write(db, spot, content, author, context)
+    return write(db, spot, content, author, context, by_s3=by_s3)
 
 
 def content_of(
@@ -334,6 +346,7 @@ def apply_mkdir(db: sqlite3.Connection, command: Mkdir, context: Context) -> Res
         if command.keep_ms is not None:
             db.execute(_KEEP, (command.keep_ms, folder.number))
             folder.keep_ms = command.keep_ms
+            record_choice(db, folder.number, context, is_chosen=len(chain) > 1)
         context.emit(FolderMade(command.path))
         return Ok(folder_status(command.path, [*chain, folder], context.wall_of(context.time_ms)))
     if not spot.folder.lasting:
@@ -363,7 +376,9 @@ INSERT INTO file_quotas (path, quota, charged) VALUES (?1, ?2, 0) ON CONFLICT (p
 _POLICY = "UPDATE file_folders SET lasting = 1, copies = ?, keep_ms = ?, quota_bytes = ? WHERE id = ?"
 
 
-def apply_set(db: sqlite3.Connection, command: Set, _context: Context) -> Result:
+def apply_set(
+    db: sqlite3.Connection, command: Set, context: Context, *, is_chosen: bool | None = True
+) -> Result:
     """Update a folder's replication factor, retention and quotas."""
     spot = find(db, command.path)
     if spot.file is not None:
@@ -378,6 +393,8 @@ def apply_set(db: sqlite3.Connection, command: Set, _context: Context) -> Result
     )
     policy = [before if to is None else None if to == INHERITED else to for before, to in pairs]
     db.execute(_POLICY, (*policy, now.number))
+    if command.keep_ms is not None:
+        record_choice(db, now.number, context, is_chosen=is_chosen)
     if command.retained_quota_bytes is not msgspec.UNSET:
         db.execute(_RETAINED, (command.path, command.retained_quota_bytes))
     return Ok(status_of(db, command.path))
@@ -446,7 +463,7 @@ def apply_move(db: sqlite3.Connection, command: Move, context: Context, tidy: Ti
     more_bytes = _size_of(db, source) - (_size_of(db, target) if overwrites else 0)
     if rejected := check_free(db, free, more_bytes, source.chain):
         return rejected
-    if trash_copy.is_needed(command.leave_copy, source, target):
+    if trash_copy.is_needed(db, command.leave_copy, source, target, context):
         if rejected := trash_copy.check(db, source, context):
             return rejected
         trash_copy.leave(db, source, command.author, context)
@@ -506,7 +523,7 @@ def trash_file(
     `removal` is the id of the trash entry, by default the command's revision.
     """
     assert spot.file is not None
-    keep_ms = rules_of(spot.chain).keep_ms if keep_ms is None else keep_ms
+    keep_ms = retention_ms(db, spot.chain, context) if keep_ms is None else keep_ms
     size_bytes = retain_file(db, spot.path, spot.file, author, keep_ms, context, removal or context.revision)
     unlink(db, spot.chain[-1].number, spot.name, context)
     add_totals(db, spot.chain, -1, -size_bytes)
@@ -524,7 +541,8 @@ def apply_remove(db: sqlite3.Connection, command: Remove, context: Context, tidy
         if rejected := check_target(db, spot, command.expect_version, 0):
             return rejected
         files = 1
-        size_bytes = trash_file(db, spot, command.author, context)
+        keep_ms = retention_ms(db, spot.chain, context, by_s3=bool(command.by_s3))
+        size_bytes = trash_file(db, spot, command.author, context, keep_ms)
     elif command.expect_version and context.level >= FOLDER_CONDITION_SINCE:  # A folder's version is 0.
         return Rejected("conflict", f"{shown(command.path)} is a folder, which has no version")
     else:
@@ -538,7 +556,7 @@ def apply_remove(db: sqlite3.Connection, command: Remove, context: Context, tidy
         if empty:
             delete_empty_folder(db, [*spot.chain, folder], context)
         else:
-            keep_ms = rules_of([*spot.chain, folder]).keep_ms
+            keep_ms = retention_ms(db, [*spot.chain, folder], context)
             retain_folder(db, spot.path, folder.number, size_bytes, keep_ms, context)
     tidy(db, spot.chain, context)
     context.emit(FileRemoved(command.path, _kind(spot)))
@@ -637,7 +655,7 @@ def _restore_folder(
     # The deleted folder has the retention of the folders above it, whether they still exist or not.
     above = [*find(db, command.path).chain, *removal.spot.chain]
     source = removal.spot._replace(path=command.path, chain=above)
-    if trash_copy.is_needed(command.leave_copy, source, target):
+    if trash_copy.is_needed(db, command.leave_copy, source, target, context):
         if rejected := trash_copy.check(db, source, context):
             return rejected
         location = location_of(db, folder.number)

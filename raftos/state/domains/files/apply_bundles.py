@@ -170,7 +170,7 @@ class _BundleWriter:
             return Made(0, rejected.code, released_text(rejected.message))
         number = self._numbers.mint()
         content = Content(number, size_bytes, file.sha256, encode_headers(file.headers))
-        version = self._writer.write(spot, content)
+        version = self._writer.write(spot, content, by_s3=bool(file.by_s3))
         self._contents.append((number, 1, size_bytes, 1, bytes.fromhex(file.sha256), self._group))
         self._segments.append((number << SEGMENT_BITS, size_bytes, name))
         self.taken.add(file.chunk)

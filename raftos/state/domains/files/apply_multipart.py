@@ -195,4 +195,4 @@ def apply_join(db: sqlite3.Connection, command: Join, context: Context) -> Resul
     db.execute(_NO_UPLOAD, (whole.content,))
     drop_join(db, whole.content, context)
     made = Content(whole.content, size_bytes, "", encode_headers(command.headers))
-    return Ok(write(db, spot, made, command.author, context))
+    return Ok(write(db, spot, made, command.author, context, by_s3=bool(command.by_s3)))

@@ -13,6 +13,7 @@ import msgspec
 from raftos.state.command import Ok, Result
 from raftos.state.domain import Context
 from raftos.state.domains.files.apply import add_to, check_target, content_of
+from raftos.state.domains.files.bucket_retention import copy_choice, retention_ms
 from raftos.state.domains.files.contents import add_content_reference
 from raftos.state.domains.files.empty_folders import restore_ancestors
 from raftos.state.domains.files.past import under
@@ -91,7 +92,8 @@ def _restore_file(
     queue_content(db, content.number, rules.copies)
     chain = make_folders(db, target, ids, context)
     restore_ancestors(db, target, context)
-    chain[-1] = msgspec.structs.replace(chain[-1], keep_ms=max(rules.keep_ms, UNDO_MS))
+    keep_ms = max(retention_ms(db, target.chain, context), UNDO_MS)
+    chain[-1] = msgspec.structs.replace(chain[-1], keep_ms=keep_ms)
     _, more_bytes = add_to(db, chain, target, content, command.author, ids, context)
     add_totals(db, chain, int(target.file is None), more_bytes)
     return "ok"
@@ -110,5 +112,6 @@ def _restore_folder(
         db.execute(_COPY_ATTRIBUTES, (item.subject, folder.number))
         if item.to == item.path:  # Only an operator may give another path a policy.
             db.execute(_COPY_POLICY, (item.subject, folder.number))
+            copy_choice(db, item.subject, folder.number, context)
         context.emit(FolderMade(item.to))
     return "ok"

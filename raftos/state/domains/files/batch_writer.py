@@ -52,13 +52,13 @@ class BatchWriter:
             return rejected
         return check_retained(self._db, spot.path, size_bytes, self._context)
 
-    def write(self, spot: Spot, content: Content) -> int:
+    def write(self, spot: Spot, content: Content, *, by_s3: bool = False) -> int:
         """Write `content` at the spot that was found last, and return the file's new version."""
         if spot.missing:
             self._chain = make_folders(self._db, spot, self._ids, self._context)
             self._folder = folders_above(spot.path)[0]
         version, more_bytes = add_to(
-            self._db, self._chain, spot, content, self._author, self._ids, self._context
+            self._db, self._chain, spot, content, self._author, self._ids, self._context, by_s3=by_s3
         )
         self._files += spot.file is None
         self._bytes += more_bytes

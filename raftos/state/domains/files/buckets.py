@@ -130,5 +130,5 @@ def apply_expire_file(db: sqlite3.Connection, command: ExpireFile, context: Cont
     if file is not None and expiry is not None:
         _, _, written_ms = db.execute(_NEWEST, (file,)).fetchone()
         if written_ms + expiry[0] * DAY_MS <= context.time_ms:
-            return apply_remove(db, Remove(command.path, author=AUTHOR), context)
+            return apply_remove(db, Remove(command.path, author=AUTHOR, by_s3=True), context)
     return Rejected("conflict", f"{shown(command.path)} has not expired")

@@ -23,6 +23,7 @@ from raftos.state.domains.files.spec import (
     CHUNK_BYTES,
     GROUPS,
     Author,
+    ByS3,
     Headers,
     Path,
     Sha256,
@@ -135,6 +136,7 @@ class Bundled(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     sha256: Sha256
     expect_version: ExpectVersion = None
     headers: Headers = msgspec.field(default_factory=dict)
+    by_s3: ByS3 = msgspec.UNSET
 
 
 class CommitMany(Command, frozen=True, tag="files.commit_many"):

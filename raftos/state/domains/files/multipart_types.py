@@ -22,6 +22,7 @@ from raftos.state.domains.files.spec import (
     MAX_SEGMENTS,
     SEGMENT_BYTES,
     Author,
+    ByS3,
     Headers,
     Path,
     check_file,
@@ -107,6 +108,7 @@ class Join(Command, frozen=True, tag="files.join"):
     expect_version: ExpectVersion = None
     author: Author = ""
     headers: Headers = msgspec.field(default_factory=dict)
+    by_s3: ByS3 = msgspec.UNSET
 
     def value_level(self) -> int:
         return condition_level(self.expect_version)
@@ -239,6 +241,7 @@ class FoundFiles(msgspec.Struct, frozen=True):
     items: list[Found]
     more: bool
     attributes: Annotated[Attributes | None, described("The attributes of the listed folder.")] = None
+    is_filtered: Annotated[bool, described("Whether the caller's grants may hide some entries.")] = False
 
 
 ANSWERS: Answers = {

@@ -23,7 +23,7 @@ from msgspec import UnsetType
 
 from raftos.common.limits import CHUNK_BYTES as CHUNK_BYTES
 from raftos.errors import InvalidInput, TooLarge
-from raftos.levels import FIRST_LEVEL, MOVED_PAST_SINCE, S3_KEYS_SINCE
+from raftos.levels import BUCKET_RETENTION_SINCE, FIRST_LEVEL, MOVED_PAST_SINCE, S3_KEYS_SINCE
 from raftos.state.command import described
 from raftos.state.compat.messages import reworded
 from raftos.state.features import since
@@ -84,6 +84,11 @@ Path = Annotated[
     ),
 ]
 
+ByS3 = Annotated[
+    bool | UnsetType,
+    since(BUCKET_RETENTION_SINCE),
+    described("Whether an S3 client sent it. A bucket then does not retain what it deletes or replaces."),
+]
 Author = Annotated[str, described("The caller. The member sets it and ignores any given value.")]
 Sha256 = Annotated[
     str, described("The SHA-256 of the whole file, as 64 hexadecimal digits.", examples=["0" * 64])

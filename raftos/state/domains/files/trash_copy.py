@@ -16,10 +16,11 @@ from msgspec import UNSET, UnsetType
 
 from raftos.state.command import Rejected
 from raftos.state.domain import Context
+from raftos.state.domains.files.bucket_retention import retention_ms
 from raftos.state.domains.files.contents import VERSION, add_content_reference
 from raftos.state.domains.files.retention import current, retain_file, retain_folder
 from raftos.state.domains.files.spec import MAX_COPIED_VERSIONS, OLD_BYTES, LeaveCopy
-from raftos.state.domains.files.tree import ID_BITS, Folder, Spot, entries_after, link, rules_of
+from raftos.state.domains.files.tree import ID_BITS, Folder, Spot, entries_after, link
 from raftos.state.limits import shown
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
@@ -43,24 +44,37 @@ _COPY_FILE = (
     """INSERT INTO file_predecessors (file, predecessor, version)
     SELECT ?1, predecessor, version FROM file_predecessors WHERE file = ?2""",
 )
-_FOLDER_COLUMNS = (
-    "name, files, bytes, lasting, copies, keep_ms, quota_bytes, made_ms, mode, mtime_ns, uid, gid"
-)
+_FOLDER_COLUMNS = """
+name, files, bytes, lasting, copies, keep_ms, is_keep_chosen, quota_bytes, made_ms, mode, mtime_ns, uid, gid
+"""
 _COPY_FOLDER = f"""
 INSERT INTO file_folders (id, parent, {_FOLDER_COLUMNS})
 SELECT ?1, ifnull(?3, parent), {_FOLDER_COLUMNS} FROM file_folders WHERE id = ?2
 """  # noqa: S608 - constants only
 
 
-def _keep_ms(chain: list[Folder], folder: Folder | None) -> int:
-    return rules_of([*chain, folder] if folder else chain).keep_ms
+def _keep_ms(
+    db: sqlite3.Connection,
+    chain: list[Folder],
+    folder: Folder | None,
+    context: Context,
+    *,
+    by_s3: bool = False,
+) -> int:
+    return retention_ms(db, [*chain, folder] if folder else chain, context, by_s3=by_s3)
 
 
-def is_needed(leave_copy: LeaveCopy | UnsetType, source: Spot, target: Spot) -> bool:
+def is_needed(
+    db: sqlite3.Connection, leave_copy: LeaveCopy | UnsetType, source: Spot, target: Spot, context: Context
+) -> bool:
     """Whether a move must leave a copy. A folder without files has nothing to lose."""
     if leave_copy is UNSET or (source.folder is not None and not source.folder.files):
         return False
-    is_shorter = _keep_ms(target.chain, source.folder) < _keep_ms(source.chain, source.folder)
+    is_shorter = any(
+        _keep_ms(db, target.chain, source.folder, context, by_s3=by_s3)
+        < _keep_ms(db, source.chain, source.folder, context, by_s3=by_s3)
+        for by_s3 in (False, True)
+    )
     return leave_copy == "always" or is_shorter
 
 
@@ -92,7 +106,7 @@ def _items(db: sqlite3.Connection, source: Spot) -> Iterator[object]:
 def leave(db: sqlite3.Connection, source: Spot, author: str, context: Context) -> int:
     """Put a copy of `source` in the trash at its path, and return the id of that deletion."""
     copier = _Copier(db, context)
-    keep_ms = _keep_ms(source.chain, source.folder)
+    keep_ms = _keep_ms(db, source.chain, source.folder, context)
     if source.folder is None:
         assert source.file is not None
         file = copier.copy_file(source.file)

@@ -36,6 +36,7 @@ from raftos.state.domains.files.spec import (
     MAX_SEGMENTS,
     SEGMENT_BYTES,
     Author,
+    ByS3,
     Headers,
     LeaveCopyField,
     Path,
@@ -87,6 +88,7 @@ class Commit(Command, frozen=True, tag="files.commit"):
     expect_version: ExpectVersion = None
     author: Author = ""
     headers: Headers = msgspec.field(default_factory=dict)
+    by_s3: ByS3 = msgspec.UNSET
 
     def value_level(self) -> int:
         return max(path_level(self.path), condition_level(self.expect_version))
@@ -111,7 +113,11 @@ class Mkdir(Command, frozen=True, tag="files.mkdir"):
     path: Path
     keep_ms: Annotated[
         int | None,
-        described("The retention of old versions and deleted files, if the folder is new.", minimum=0),
+        described(
+            "The retention of old versions and deleted files, if the folder is new. At the top level, 0 "
+            "applies only to S3 clients.",
+            minimum=0,
+        ),
     ] = None
     keep_parents: Annotated[
         bool | msgspec.UnsetType,
@@ -187,6 +193,7 @@ class Copy(Command, frozen=True, tag="files.copy"):
         dict[str, str] | None, described("The headers of the copy; defaults to those of the source.")
     ] = None
     readable: ReadableField = msgspec.UNSET
+    by_s3: ByS3 = msgspec.UNSET
 
     def value_level(self) -> int:
         return max(path_level(self.path, self.to), condition_level(self.version, self.expect_version))
@@ -213,6 +220,7 @@ class Remove(Command, frozen=True, tag="files.remove"):
     expect_version: ExpectVersion = None
     author: Author = ""
     only_file: Annotated[bool, described("Reject a folder with `not_found`.")] = False
+    by_s3: ByS3 = msgspec.UNSET
 
     def value_level(self) -> int:
         return max(path_level(self.path), condition_level(self.expect_version))

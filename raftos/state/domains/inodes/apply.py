@@ -135,7 +135,7 @@ def apply_mkdir(
 def apply_restore_folder(db: sqlite3.Connection, command: RestoreFolder, context: Context) -> Result:
     """Create a folder with its attributes and its policy."""
     created = apply_mkdir(db, command, context, keep_parents=False)
-    _require(apply.apply_set(db, command.policy(), context))
+    _require(apply.apply_set(db, command.policy(), context, is_chosen=None))
     return created
 
 
@@ -213,7 +213,7 @@ def apply_rename(db: sqlite3.Connection, command: RenameInode, context: Context)
     more_bytes = source.folder.size_bytes if source.folder else inode.size_bytes
     more_bytes -= replaced.size_bytes if replaced else 0
     _require(apply.check_free(db, target._replace(file=None, folder=None), more_bytes, source.chain))
-    leaves_copy = trash_copy.is_needed(command.leave_copy, source, target)
+    leaves_copy = trash_copy.is_needed(db, command.leave_copy, source, target, context)
     if source.file is not None:
         is_backup = target.name in [source.name + suffix for suffix in BACKUP_SUFFIXES]
         has_history = db.execute(_HAS_HISTORY, (source.file,)).fetchone() is not None
