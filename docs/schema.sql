@@ -493,6 +493,10 @@ CREATE TABLE move_horizon (  -- level 10
     time_ms INTEGER NOT NULL
 ) STRICT;
 
+CREATE TABLE old_defaults (  -- level 14
+    principal TEXT PRIMARY KEY
+) STRICT, WITHOUT ROWID;
+
 CREATE TABLE output_keys (  -- level 9
     id TEXT NOT NULL,
     fingerprint TEXT NOT NULL,
@@ -852,6 +856,19 @@ CREATE TRIGGER task_moved AFTER UPDATE OF state ON tasks WHEN (old.state < 2) !=
     ON CONFLICT (principal) DO UPDATE SET queued = queued + excluded.queued;
     END;
 
+CREATE TABLE team_members (  -- level 14
+    principal TEXT NOT NULL,
+    team TEXT NOT NULL,
+    rank TEXT NOT NULL,
+    exposed_to TEXT,
+    PRIMARY KEY (principal, team)
+) STRICT, WITHOUT ROWID;
+CREATE INDEX team_members_by_team ON team_members (team, principal);  -- level 14
+
+CREATE TABLE teams (  -- level 14
+    name TEXT PRIMARY KEY
+) STRICT, WITHOUT ROWID;
+
 CREATE TABLE tokens (
     id TEXT PRIMARY KEY,
     hash TEXT NOT NULL,
@@ -942,6 +959,10 @@ CREATE TABLE volumes (  -- level 5
     created_ms INTEGER NOT NULL
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX volumes_service ON volumes (service);  -- level 5
+
+CREATE TABLE withheld_rooms (  -- level 14
+    name TEXT PRIMARY KEY
+) STRICT, WITHOUT ROWID;
 
 CREATE VIEW backup_chunks AS  -- level 6
     SELECT hash, bytes, grp

@@ -213,13 +213,14 @@ def logout(run: Invocation, *, revoke_created: bool = False) -> None:
 @click.option("--grants", is_flag=True, help="Also list your policies and what they grant.")
 @pass_invocation
 def whoami(run: Invocation, *, grants: bool = False) -> None:
-    """Show the name and role of the current token."""
+    """Show the name, role and teams of the current token."""
     with run.client() as client:
         me = client.access.whoami()
         own = client.access.grants() if grants else None
     lines = [f"{me.name}  {me.role}  {me.cluster}{until(me.expires_ms)}"]
+    lines += [f"team      {each.team}  {each.rank}" for each in me.teams]
     if own is None:
-        run.output.data(me, lambda: lines[0])
+        run.output.data(me, lambda: "\n".join(lines))
         return
     lines += [f"policy    {name}" for name in own.policies]
     lines += [] if own.restricted else ["all       everything that the role allows, except secrets"]

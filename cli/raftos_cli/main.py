@@ -93,6 +93,7 @@ SECTIONS = {
         "whoami": "raftos_cli.login",
         "context": "raftos_cli.context",
         "user": "raftos_cli.user",
+        "team": "raftos_cli.team",
         "token": "raftos_cli.token",
         "policy": "raftos_cli.policy",
         "audit": "raftos_cli.audit",

@@ -45,6 +45,7 @@ SUMMARIES = {
     "whoami": "Show the name and role of the current token.",
     "context": "Manage saved cluster connections (contexts).",
     "user": "Manage users who log in with a password.",
+    "team": "Manage teams, which share data and work.",
     "token": "Manage access tokens for users, programs and nodes.",
     "policy": "Restrict users and tokens to some keys, files and rooms.",
     "audit": "Print the audit log of logins and administrative actions.",

@@ -45,7 +45,7 @@ token = Group(
     "token",
     help="Manage access tokens for users, programs and nodes.",
     examples="""
-        raftos token create --role viewer --name dashboard
+        raftos token create --role viewer --name dashboard --team lab
         raftos token create --role member --uses 1
         raftos token ls
         curl -H "Authorization: Bearer $(raftos token show)" URL/v1/status
@@ -100,8 +100,8 @@ def _has_owners_certificate(endpoint: str, authority: str) -> bool:
     "create",
     examples="""
         raftos token create --role user --name shop --policy shop
-        raftos token create --role user --name backup --s3
-        raftos token create --role user --name kubernetes --certificate pki
+        raftos token create --role user --name backup --team lab --s3
+        raftos token create --role user --name kubernetes --policy unrestricted --certificate pki
         raftos token create --personal --role viewer --name laptop
         raftos token create --role member --ttl 10m --uses 2
     """,
@@ -111,6 +111,7 @@ def _has_owners_certificate(endpoint: str, authority: str) -> bool:
 @click.option(
     "--policy", "policies", type=Text(), multiple=True, metavar="NAME", help="Attach a policy; repeatable."
 )
+@click.option("--team", type=Text(), metavar="NAME", help="Give it only this team's grants; for its owners.")
 @click.option("--ttl", type=Duration(), metavar="TIME", help="Token lifetime.  [default: until revoked]")
 @click.option(
     "--uses", type=WholeNumber(1, 100), metavar="N", help="Maximum number of nodes that can join with it."
@@ -128,6 +129,7 @@ def create(
     *,
     s3: bool,
     policies: tuple[str, ...] = (),
+    team: str | None = None,
     personal: bool = False,
     certificate: Path | None = None,
 ) -> None:
@@ -136,13 +138,15 @@ def create(
     A `viewer` reads, a `user` also writes data, an `operator` manages the cluster, and an `admin` manages
     access. The roles `member` and `agent` are for joining nodes; these tokens expire after an hour unless
     --ttl is given.
+
+    A viewer or user needs --team, --policy or --personal, unless the default policy is `unrestricted`.
     """
     if s3 and role in {"member", "agent"}:
         raise click.UsageError(f"A token with the role {role} is for joining nodes and cannot access files.")
     if ttl is None and role in {"member", "agent"}:
         ttl = JOIN_TOKEN_TTL_S
-    if personal and (policies or uses or role in {"member", "agent"}):
-        raise click.UsageError("A personal token has your policies, and cannot join nodes.")
+    if personal and (policies or team is not None or uses or role in {"member", "agent"}):
+        raise click.UsageError("A personal token has your policies and teams, and cannot join nodes.")
     if certificate and (s3 or role in {"member", "agent"}):
         raise click.UsageError(
             "--certificate is for etcd clients, and goes with neither --s3 nor a node's role."
@@ -150,13 +154,13 @@ def create(
     with run.client() as client:
         if certificate:
             client_certificate.prepare(client, certificate)
-        may_inherit = not personal and role in {"viewer", "user", "operator"}
+        may_inherit = not personal and team is None and role in {"viewer", "user", "operator"}
         namesake = removal.dependents(client, user=name) if name and may_inherit else None
         if personal:
             made = client.access.create_personal_token(cast("UserRole", role), name=name or role, ttl_s=ttl)
         else:
             made = client.access.create_token(
-                cast("Role", role), name=name, ttl_s=ttl, uses=uses, policies=policies or None
+                cast("Role", role), name=name, ttl_s=ttl, uses=uses, policies=policies or None, team=team
             )
         if certificate:
             client_certificate.write(run, client, made, certificate, is_new=True)
@@ -232,7 +236,8 @@ def rotate(
     if certificate and s3:
         raise click.UsageError("Give either --certificate or --s3.")
     with run.client() as client:
-        known = client.access.tokens() if (certificate or s3) and not personal else ()
+        is_admin = client.access.whoami().role == "admin"
+        known = client.access.tokens() if (certificate or s3) and is_admin and not personal else ()
         if any(each.id == id and each.role in {"member", "agent"} for each in known):
             raise click.UsageError("A node's token has neither S3 keys nor a certificate.")
         if certificate:

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from raftos.client.sessions import AsyncSessions, BlockingSessions
     from raftos.client.snapshot import AsyncSnapshot, BlockingSnapshot
     from raftos.client.tasks import AsyncTasks, BlockingTasks
+    from raftos.client.teams import AsyncTeams, BlockingTeams
     from raftos.client.triggers import AsyncTriggers, BlockingTriggers
     from raftos.client.usage import AsyncUsage, BlockingUsage
     from raftos.client.volumes import AsyncVolumes, BlockingVolumes
@@ -65,6 +66,7 @@ _DOCSTRINGS = {
     "triggers": "Tasks that start on a schedule, an event or an alarm.",
     "machines": "Nodes that run tasks, and their processes.",
     "access": "Users, tokens and roles.",
+    "teams": "Teams and their members.",
     "files": "Replicated, versioned files.",
 }
 
@@ -126,6 +128,7 @@ class AsyncNouns:
     triggers: cached_property[AsyncTriggers] = _async("triggers", "AsyncTriggers")
     machines: cached_property[AsyncMachines] = _async("machines", "AsyncMachines")
     access: cached_property[AsyncAccess] = _async("access", "AsyncAccess")
+    teams: cached_property[AsyncTeams] = _async("teams", "AsyncTeams")
     files: cached_property[AsyncFiles] = _async("files", "AsyncFiles")
 
     @cached_property
@@ -165,4 +168,5 @@ class BlockingNouns(Blocking):
     triggers: cached_property[BlockingTriggers] = _blocking("triggers", "BlockingTriggers")
     machines: cached_property[BlockingMachines] = _blocking("machines", "BlockingMachines")
     access: cached_property[BlockingAccess] = _blocking("access", "BlockingAccess")
+    teams: cached_property[BlockingTeams] = _blocking("teams", "BlockingTeams")
     files: cached_property[BlockingFiles] = _blocking("files", "BlockingFiles")

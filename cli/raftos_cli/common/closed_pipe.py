@@ -43,6 +43,7 @@ ONLY_PRINTING = {
     "service": "export history instances logs ls show",
     "session": "ls show",
     "task": "defaults logs ls show",
+    "team": "ls show",
     "token": "ca jwt ls show",
     "trigger": "logs ls preview show",
     "user": "ls show",

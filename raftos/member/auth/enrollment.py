@@ -18,7 +18,7 @@ from raftos.rpc.agents import ENROLL, SYNC, Enroll, Enrolled, Heartbeat, Heartbe
 from raftos.rpc.base import Identity
 from raftos.security import keys
 from raftos.state.domains.access import CreateToken, RevokeToken, Use, creators, rotation
-from raftos.state.domains.access.domain import credentials_of
+from raftos.state.domains.access.tokens import credentials_of
 from raftos.state.domains.agents.domain import is_registered, name_if_alive
 
 

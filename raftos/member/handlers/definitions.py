@@ -16,6 +16,7 @@ from raftos.member.member import Member
 from raftos.rpc import definitions as rpc
 from raftos.rpc.base import Identity
 from raftos.state.command import Rejected
+from raftos.state.domains.access.team_work import WorkOwner, reject_other_owner
 from raftos.state.domains.services import PutService, Rollout, ServiceDetail, ServiceSettings, ShowService
 from raftos.state.domains.services import apply as services
 from raftos.state.domains.services import records as service_records
@@ -80,15 +81,17 @@ def _accepted(result: Value | Rejected) -> Value:
 
 def _compare_service(command: PutService, who: Identity, db: sqlite3.Connection) -> rpc.Difference:
     name = command.name
-    origin = origin_of(who)
-    record = service_records.ServiceRecord(
-        name, who.name, origin, command.settings, Rollout(0, "complete", 0)
-    )
+    command = msgspec.structs.replace(command, owner=who.name, origin=origin_of(who))
     if service_records.load(db, name):
-        record = _accepted(services.editable(db, name, origin))
+        record = _accepted(services.editable(db, name, command.origin))
+    else:
+        owner = _accepted(services.first_owner(db, command))
+        rollout = Rollout(0, "complete", 0)
+        record = service_records.ServiceRecord(name, owner.name, owner.origin, command.settings, rollout)
     current = service_records.template_of(db, name, record.version)
     _accepted(
-        services.refuse_mode(record, command.settings)
+        reject_other_owner("service", name, WorkOwner(record.owner, record.origin), command.team)
+        or services.refuse_mode(record, command.settings)
         or services.refuse_routes(db, record, command.settings.routes)
         or services.refuse_omissions(record, command, current)
         or services.refuse_volumes(db, record, command, enabled_level(db))
@@ -103,7 +106,7 @@ def _compare_service(command: PutService, who: Identity, db: sqlite3.Connection)
     if changes:  # Otherwise nothing will be written.
         admission = Admission(db, record.origin, enabled_level(db))
         _accepted(
-            services.refuse_image(db, record, command)
+            services.refuse_work(db, record, command)
             or admission.check_work(template.spec, together=settings.replicas)
         )
     return rpc.Difference(name, record.revision, changes, record.version)
@@ -113,12 +116,14 @@ def _compare_trigger(command: PutTrigger, who: Identity, db: sqlite3.Connection)
     name = command.name
     new = (command.spec, triggers.settings_of(command))
     if trigger_records.load(db, name) is None:
-        owner = origin_of(who)
+        stamped = msgspec.structs.replace(command, owner=who.name, origin=origin_of(who))
+        owner = _accepted(triggers.first_owner(db, stamped))
         defaults = (Spec(()), TriggerSource())
         difference = rpc.Difference(name, 0, _changes(defaults, new, is_new=True))
     else:
         record = _accepted(triggers.editable(db, name, origin_of(who)))
-        owner = record.origin
+        owner = WorkOwner(record.owner, record.origin)
+        _accepted(reject_other_owner("trigger", name, owner, command.team))
         old = (trigger_records.spec_of(db, name), record.settings)
         difference = rpc.Difference(name, record.revision, _changes(old, new, is_new=False))
     if difference.changes:  # Otherwise nothing will be written.

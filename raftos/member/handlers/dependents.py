@@ -17,8 +17,8 @@ from raftos.state.domains.access import (
     principals,
     rotation,
 )
-from raftos.state.domains.access.domain import credential_in, tokens_by_id, tokens_of
 from raftos.state.domains.access.grants import as_grant
+from raftos.state.domains.access.tokens import credential_in, tokens_by_id, tokens_of
 from raftos.state.domains.ledger.records import owned_by
 from raftos.state.domains.services import records as services
 from raftos.state.domains.tasks import owners

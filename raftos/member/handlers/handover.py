@@ -1,4 +1,4 @@
-"""Plans `user rm --transfer-to`: the grants that the heir gets, and the work that could not run for the heir.
+"""Plans a transfer to a user or team: the grants that the heir gets, and the work that it could not run.
 
 A transfer grants only what was the user's own: its `{user}` data, and the names of what it owned. Anything
 else, such as a shared secret, is an admin's decision, so work that needs it is an obstacle.
@@ -23,6 +23,7 @@ from raftos.state.domains.access import (
     MAX_GRANTS,
     ListPolicies,
     Origin,
+    memberships,
     names,
     policies,
     principals,
@@ -56,7 +57,8 @@ class _Work(NamedTuple):
 
 def plan(request: PlanHandover, items: Sequence[Belonging], db: sqlite3.Connection) -> HandoverPlan:
     """Plan the transfer of `items`. Raises NotFound for an unknown heir."""
-    heir = principals.named(db, f"user:{request.heir}")
+    kind = "team" if memberships.exists(db, request.heir) else "user"
+    heir = principals.named(db, f"{kind}:{request.heir}")
     owned = [each for each in items if not each.is_prefix]
     if owned and (reason := principals.launch_rejection(db, heir)):
         return HandoverPlan([], [f"The {owned[0]} would be unusable: {reason}. Choose another user."])
@@ -67,9 +69,34 @@ def plan(request: PlanHandover, items: Sequence[Belonging], db: sqlite3.Connecti
     added = [*data, *_name_grants(db, owned, _widened(current, data))]
     grants = _widened(current, added)
     obstacles = []
+    if added and heir.principal in policies.unconfirmed(db):
+        obstacles.append(
+            "That user still has the former default policy, which another policy would replace. First run "
+            f"`raftos policy attach POLICY {shlex.quote(heir.principal)}`."
+        )
     attached = {*policies.effective(db, heir.principal), heir_policy(request.name)}
     if len(added) > MAX_GRANTS or (added and len(attached) > MAX_ATTACHED):
         obstacles.append("That user would have too many policies or grants. Choose another user.")
+    return HandoverPlan(added, obstacles + _work_obstacles(db, owned, heir, grants))
+
+
+def obstacles_for_team(db: sqlite3.Connection, item: Belonging, team: str) -> list[str]:
+    """Return why a team could not run or manage a service or trigger with the grants that it has now."""
+    heir = Origin(f"team:{team}")
+    grants = policies.grants_of(db, heir.principal)
+    name = f"{item.kind}:{item.name}"
+    if not grants.allows("write", *parse_resource(name)):
+        advice = _grant_advice(db, heir.principal, [("write", f"{name}$")])
+        return [f"Its members could not manage the {item} without {name}.", advice]
+    return _work_obstacles(db, [item], heir, grants)
+
+
+def _work_obstacles(
+    db: sqlite3.Connection, owned: Sequence[Belonging], heir: Origin, grants: Grants
+) -> list[str]:
+    """Return why an heir with these grants could not run the work, and the remedies."""
+    obstacles = []
+    heir_name = heir.principal.partition(":")[2]
     missing: set[tuple[Mode, str]] = set()
     for work in _active_work(db, owned):
         if reason := _refusal(db, work, heir):
@@ -77,12 +104,18 @@ def plan(request: PlanHandover, items: Sequence[Belonging], db: sqlite3.Connecti
                 f"The {work.item} could not run: {reason}. An admin must own it, or stop it with "
                 f"`{_HALT_COMMANDS[work.item.kind]} {work.item.name}`."
             )
-        elif needed := _missing_grants(work, request.heir, grants):
+        elif needed := _missing_grants(work, heir_name, grants):
             obstacles.append(f"The {work.item} needs {', '.join(grant for _, grant in needed)}.")
-            missing.update(needed)
+            if memberships.team_named_by(heir.principal):
+                obstacles.append(
+                    f"Run `{_HALT_COMMANDS[work.item.kind]} {work.item.name}`, transfer it, and define it "
+                    "again with the team's names."
+                )
+            else:
+                missing.update(needed)
     if missing:
         obstacles.append(_grant_advice(db, heir.principal, sorted(missing)))
-    return HandoverPlan(added, obstacles)
+    return obstacles
 
 
 def _widened(grants: Grants, added: Sequence[str]) -> Grants:

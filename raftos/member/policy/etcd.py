@@ -9,7 +9,7 @@ from contextlib import suppress
 from raftos.errors import Denied
 from raftos.rpc.base import Identity
 from raftos.state.domains import etcd
-from raftos.state.domains.access.grants import Mode, missing_grant
+from raftos.state.domains.access.grants import MissingGrant, Mode
 from raftos.state.domains.etcd import queries
 
 
@@ -36,7 +36,7 @@ def check_txn_leases(db: sqlite3.Connection, who: Identity, command: etcd.Txn) -
 def check_writer(who: Identity, _command: etcd.Grant | etcd.Renew | etcd.Revoke) -> None:
     """Require write access to at least one etcd prefix. Raises Denied."""
     if not who.grants.prefixes("write", "etcd"):
-        raise missing_grant("write", "etcd", "PREFIX")
+        raise MissingGrant("write", "etcd", "PREFIX")
 
 
 def check_compaction(who: Identity, _command: etcd.Compact) -> None:

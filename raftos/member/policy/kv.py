@@ -6,7 +6,7 @@ import sqlite3
 
 from raftos.rpc.base import Identity
 from raftos.state.domains import kv
-from raftos.state.domains.access.grants import missing_grant
+from raftos.state.domains.access.grants import MissingGrant
 from raftos.state.domains.kv import queries
 
 
@@ -26,7 +26,7 @@ def list_keys(db: sqlite3.Connection, who: Identity, query: kv.List) -> kv.Page:
     """List the readable keys under a prefix. Raises Denied if no grant overlaps it."""
     prefixes = who.grants.prefixes("read", "kv", query.prefix)
     if not prefixes:
-        raise missing_grant("read", "kv", query.prefix)
+        raise MissingGrant("read", "kv", query.prefix)
     return queries.list_keys(db, query, prefixes)
 
 

@@ -8,6 +8,7 @@ from raftos.member.auth.signatures import check_signatures
 from raftos.rpc.base import Identity
 from raftos.rpc.contracts import CallContract
 from raftos.state.domains import ledger, usage
+from raftos.state.domains.access import principals
 from raftos.state.domains.ledger import queries
 from raftos.state.domains.ledger.records import entries_with_id
 from raftos.state.domains.usage import records
@@ -47,11 +48,12 @@ def list_accounts(db: sqlite3.Connection, who: Identity, query: ledger.ListAccou
 
 
 def own_usage(db: sqlite3.Connection, who: Identity, query: usage.GetUsage) -> usage.UsageReport:
-    return records.report(db, query, who.principal)
+    return records.report(db, query, principals.visible_to(db, who.principal))
 
 
 def own_budget(db: sqlite3.Connection, who: Identity, _query: usage.ListBudgets) -> usage.Budgets:
-    return records.budgets_of(db, who.principal)
+    found = [records.budgets_of(db, each) for each in principals.visible_to(db, who.principal)]
+    return usage.Budgets([budget for each in found for budget in each.items], records.prices_of(db))
 
 
 async def verify_signatures(

@@ -46,16 +46,24 @@ def read_catalog(db: sqlite3.Connection, who: Identity, query: ReadCatalog) -> C
     return Catalog([each for each in found if who.grants.allows("read", "service", each.name)])
 
 
+def _is_visible(db: sqlite3.Connection, who: Identity, owner: Origin) -> bool:
+    """Whether work belongs to the caller or to one of its teams."""
+    is_listed = owner.principal in principals.visible_to(db, who.principal)
+    return is_listed and principals.belongs_to(db, owner, owner.principal)
+
+
 def list_volumes(db: sqlite3.Connection, who: Identity, query: ListVolumes) -> Volumes:
     found = volumes.list_volumes(db, query).items
-    return Volumes([each for each in found if volumes.belongs_to(db, each, Origin(who.principal))])
+    return Volumes([each for each in found if _is_visible(db, who, volumes.origin_of(each))])
 
 
 def check_volume_owner(db: sqlite3.Connection, who: Identity, command: RemoveVolume) -> None:
-    """Raise NotFound unless the named volume belongs to the caller."""
-    volume = volumes.resolve(db, command.name.removesuffix(".0"), Origin(who.principal))
-    if volume is None or not volumes.belongs_to(db, volume, Origin(who.principal)):
-        raise NotFound(f"you have no volume {command.name}; your policy shows only your own volumes")
+    """Raise NotFound unless the named volume belongs to the caller or to one of its teams."""
+    for principal in principals.visible_to(db, who.principal):
+        volume = volumes.resolve(db, command.name.removesuffix(".0"), Origin(principal))
+        if volume is not None and volumes.belongs_to(db, volume, Origin(principal)):
+            return
+    raise NotFound(f"you have no volume {command.name}; your policy shows only your own and your teams'")
 
 
 def check_transfer(who: Identity, command: StartTransfer) -> None:
@@ -73,4 +81,4 @@ def check_transfer_owner(db: sqlite3.Connection, who: Identity, command: StartTr
 
 def list_transfers(db: sqlite3.Connection, who: Identity, query: ListTransfers) -> Transfers:
     found = transfers.list_transfers(db, query).items
-    return Transfers([each for each in found if principals.belongs_to(db, each.origin, who.principal)])
+    return Transfers([each for each in found if _is_visible(db, who, each.origin)])

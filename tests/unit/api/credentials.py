@@ -10,7 +10,7 @@ from raftos.rpc.base import MEMBER
 from raftos.security import keys
 from raftos.state.command import Command
 from raftos.state.domains.access import CreateToken, Role
-from raftos.state.domains.access.domain import due
+from raftos.state.domains.access.tokens import due
 from tests.unit.api.harness import Api
 from tests.unit.api.restricted import client_of
 
@@ -25,6 +25,8 @@ async def agreed(api: Api, command: Command) -> None:
 async def token_of(api: Api, role: Role, **more: Any) -> str:
     """Create a token with this role, and return it as an Authorization header value."""
     token = keys.mint(keys.PLAIN)
+    if role in {"viewer", "user"} and "user" not in more:
+        more.setdefault("policies", ("unrestricted",))
     await agreed(api, CreateToken(token.id, keys.hashed(token), "somebody", role, **more))
     return f"Bearer {token}"
 

@@ -9,6 +9,8 @@ Every pattern compiles to a prefix, so that one binary search serves all kinds:
 | `files:/a`  | `/a/`   | the path with a trailing `/`   |
 | `chat:a`    | `a` NUL | the room with a trailing NUL   |
 | `chat:a*`   | `a`     | the same                       |
+| `service:a` | `a`     | the name with a trailing NUL   |
+| `service:a$`| `a` NUL | the same; also for triggers    |
 """
 
 from __future__ import annotations
@@ -31,6 +33,8 @@ ACTIONS: tuple[Kind, ...] = ("tasks", "compact")
 """The write grants without a pattern: submitting tasks, and compacting the history of all etcd keys."""
 MAX_GRANT_BYTES = 1_100
 USER_VARIABLE = "{user}"
+_WORK_KINDS = ("service", "trigger")
+"""The kinds whose pattern can end in `$`, which no name of theirs contains, to match one name."""
 
 
 def parse_resource(text: str) -> tuple[Kind, str]:
@@ -77,10 +81,16 @@ def canonical(grant: str) -> str:
     return grant.removesuffix("/") + "/" if grant.startswith("files:") else grant
 
 
-def missing_grant(mode: Mode, kind: Kind, name: str) -> Denied:
-    """Return the error that names the grant that an access needs."""
-    resource = kind if kind in ACTIONS else shown(f"{kind}:{name}")
-    return Denied(f"missing grant: {mode} {resource}; ask an admin to add it to your policy")
+class MissingGrant(Denied):
+    """A denial that keeps its resource, so that a member can say what the caller may use instead."""
+
+    def __init__(self, mode: Mode, kind: Kind, name: str) -> None:
+        resource = kind if kind in ACTIONS else shown(f"{kind}:{name}")
+        self.mode = mode
+        self.kind = kind
+        self.name = name
+        self.cause = f"missing grant: {mode} {resource}"
+        super().__init__(f"{self.cause}; ask an admin to add it to your policy")
 
 
 class Grants(msgspec.Struct, frozen=True, cache_hash=True):
@@ -94,6 +104,8 @@ class Grants(msgspec.Struct, frozen=True, cache_hash=True):
     """Requests per second on each member."""
     named_secrets: frozenset[str] | None = None
     """If set, no other secret can be read, and none written."""
+    teams: frozenset[str] = frozenset()
+    """The teams whose work it may see."""
 
     def allows(self, mode: Mode, kind: Kind, name: str = "") -> bool:
         """Whether these grants permit reading or writing the named resource."""
@@ -115,7 +127,7 @@ class Grants(msgspec.Struct, frozen=True, cache_hash=True):
                     f"cannot {mode} the secret {shown(name)}: this JWT or task credential only reads the "
                     "secrets that were named with --secret"
                 )
-            raise missing_grant(mode, kind, name)
+            raise MissingGrant(mode, kind, name)
 
     def prefixes(self, mode: Mode, kind: Kind, within: str = "") -> list[str]:
         """Return the sorted, disjoint prefixes of the granted names that begin with `within`."""
@@ -137,7 +149,7 @@ class Grants(msgspec.Struct, frozen=True, cache_hash=True):
             if key.startswith(prefix) and range_end != b"\0" and range_end <= end:
                 return
         span = key + b".." + range_end if range_end else key
-        raise missing_grant(mode, "etcd", span.decode(errors="backslashreplace"))
+        raise MissingGrant(mode, "etcd", span.decode(errors="backslashreplace"))
 
     def reads_all_of(self, other: Grants) -> bool:
         """Whether everything that `other` may read is readable with these grants."""
@@ -163,7 +175,12 @@ def compile_grants(grants: Iterable[str], user: str | None) -> tuple[str, ...]:
         kind, _, pattern = grant.partition(":")
         if user is not None or USER_VARIABLE not in pattern:
             name = pattern.removesuffix("*").replace(USER_VARIABLE, user or "")
-            prefixes.append(f"{kind}:{name}" if pattern.endswith("*") else _normalized(kind, name))
+            if kind in _WORK_KINDS and pattern.endswith("$"):
+                prefixes.append(_normalized(kind, name.removesuffix("$")))
+            elif kind in _WORK_KINDS or pattern.endswith("*"):
+                prefixes.append(f"{kind}:{name}")
+            else:
+                prefixes.append(_normalized(kind, name))
     return _disjoint(prefixes)
 
 
@@ -174,6 +191,8 @@ def as_grant(prefix: str) -> str:
         name = name.removesuffix("/") or "/"
     elif kind == "chat":
         name = name[:-1] if name.endswith("\0") else f"{name}*"
+    elif kind in _WORK_KINDS:
+        name = name.replace("\0", "$")
     elif kind == "etcd":
         name = name.encode("latin-1").decode()
     return kind if kind in ACTIONS else f"{kind}:{name}"
@@ -192,8 +211,8 @@ def _normalized(kind: str, name: str) -> str:
     """Return a resource as the string that is compared with compiled prefixes."""
     if kind == "files":
         return f"files:{name.removesuffix('/')}/"
-    if kind == "chat":
-        return f"chat:{name}\0"
+    if kind == "chat" or kind in _WORK_KINDS:
+        return f"{kind}:{name}\0"
     if kind == "etcd":
         return f"etcd:{name.encode().decode('latin-1')}"
     return f"{kind}:{name}"

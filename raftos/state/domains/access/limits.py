@@ -10,12 +10,18 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftos.levels import FAIR_SHARE_SINCE
+from raftos.levels import FAIR_SHARE_SINCE, PRIVATE_SINCE
 from raftos.state.command import Ok, Result
 from raftos.state.domain import Context
-from raftos.state.domains.access import policies, principals
+from raftos.state.domains.access import memberships, policies, principals
 from raftos.state.domains.access.limit_types import PolicyLimits
-from raftos.state.domains.access.policy_types import AccessPolicies, ListPolicies, RemovePolicy, SetLimits
+from raftos.state.domains.access.policy_types import (
+    UNRESTRICTED,
+    AccessPolicies,
+    ListPolicies,
+    RemovePolicy,
+    SetLimits,
+)
 from raftos.state.domains.access.types import CHANGES, Origin
 from raftos.state.tally import enabled_level
 
@@ -29,10 +35,22 @@ class Limit(NamedTuple):
 
 def limits_of(db: sqlite3.Connection, principal: str, level: int) -> dict[str, Limit]:
     """Return a principal's limits, by field of `PolicyLimits`: of each, the highest that its policies set."""
-    found: dict[str, Limit] = {}
     if level < FAIR_SHARE_SINCE or principals.role_of(db, Origin(principal)) == "admin":
-        return found
-    for policy in policies.effective(db, principal):
+        return {}
+    found = _highest(db, policies.effective(db, principal))
+    is_team = memberships.team_named_by(principal) is not None
+    if is_team:  # Otherwise a team's work would escape the limits that its members have.
+        found = _highest(db, [policies.default_name(db)]) | found
+    has_built_in_default = level >= PRIVATE_SINCE and not policies.has_chosen_default(db)
+    if has_built_in_default and (is_team or policies.has_default(db, principal)):
+        # The default's narrower access must not come with more resources than `unrestricted` allows.
+        found = _highest(db, [UNRESTRICTED]) | found
+    return found
+
+
+def _highest(db: sqlite3.Connection, names: list[str]) -> dict[str, Limit]:
+    found: dict[str, Limit] = {}
+    for policy in names:
         for (body,) in db.execute("SELECT body FROM policy_limits WHERE policy = ?", (policy,)):
             for name, amount in _decode(body).given().items():
                 if name not in found or amount > found[name].amount:

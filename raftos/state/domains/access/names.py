@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftos.levels import REPLICATED_SINCE, TEAMS_SINCE, WITHHELD_INSTANCES_SINCE
+from raftos.levels import PRIVATE_SINCE, REPLICATED_SINCE, TEAMS_SINCE, WITHHELD_INSTANCES_SINCE
 from raftos.state.domains.files import tree
 from raftos.state.tally import enabled_level
 
@@ -28,6 +28,9 @@ _COLUMNS = {
     "service": ("services", "name"),
     "trigger": ("triggers", "name"),
 }
+_LIVE_ETCD_KEY = """
+SELECT 1 FROM etcd_rows WHERE key BETWEEN ? AND ? AND until = 9223372036854775807 AND version > 0
+"""
 _IN_TRASH = """
 SELECT 1 FROM file_trash WHERE substr(path || '/', 1, length(?1)) = ?1
     OR substr(?1, 1, length(path) + 1) = path || '/'
@@ -92,6 +95,21 @@ def is_holder_name(db: sqlite3.Connection, name: str) -> bool:
     return number.isdigit() and removed(db, base) is not None
 
 
+def has_withheld_rooms(db: sqlite3.Connection, name: str) -> bool:
+    """Whether rooms had this name before `personal` granted any, so that they may be other people's."""
+    if enabled_level(db) < PRIVATE_SINCE:
+        return False
+    return db.execute("SELECT 1 FROM withheld_rooms WHERE name = ?", (name,)).fetchone() is not None
+
+
+def release_rooms(db: sqlite3.Connection, name: str) -> bool:
+    """Let `personal` grant a name's rooms, and return whether they were withheld."""
+    if not has_withheld_rooms(db, name):
+        return False
+    db.execute("DELETE FROM withheld_rooms WHERE name = ?", (name,))
+    return True
+
+
 def overlaps(prefix: str, others: Iterable[str]) -> bool:
     """Whether a compiled prefix covers one of the others, or is covered by one."""
     return any(prefix.startswith(each) or each.startswith(prefix) for each in others)
@@ -100,6 +118,18 @@ def overlaps(prefix: str, others: Iterable[str]) -> bool:
 def has_data(db: sqlite3.Connection, prefix: str) -> bool:
     """Whether a compiled prefix covers data that the next holder of a name must not get."""
     return count_under(db, prefix, 1, instances_since=WITHHELD_INSTANCES_SINCE) > 0
+
+
+def has_current_data(db: sqlite3.Connection, prefix: str) -> bool:
+    """Like `has_data`, without deleted files and past etcd revisions."""
+    kind, _, start = prefix.partition(":")
+    if kind == "files":
+        spot = tree.find(db, start.removesuffix("/"))
+        return bool(spot.folder.files if spot.folder else spot.exists)
+    if kind == "etcd":
+        first = start.encode("latin-1")
+        return db.execute(_LIVE_ETCD_KEY, (first, first + b"\xff" * 8)).fetchone() is not None
+    return has_data(db, prefix)
 
 
 def count_under(

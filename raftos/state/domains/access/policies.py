@@ -2,6 +2,9 @@
 
 A principal without a row in `policy_attachments` has the default policy. The row stays when its last policy
 is detached, so detaching never widens access. Every change increments `CHANGES`.
+
+Until an admin chooses a default, it is `personal`. Below `PRIVATE_SINCE` it was `unrestricted`, and those who
+had it then keep it through `old_defaults`, until they get a policy or a default is chosen.
 """
 
 from __future__ import annotations
@@ -14,11 +17,13 @@ from typing import NamedTuple
 import msgspec
 
 from raftos.errors import NotFound
-from raftos.levels import POLICIES_SINCE, TEAMS_SINCE
+from raftos.levels import POLICIES_SINCE, PRIVATE_SINCE, TEAMS_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
+from raftos.state.domains.access import memberships
 from raftos.state.domains.access import names as user_names
 from raftos.state.domains.access.grants import (
+    ACTIONS,
     ADMIN_GRANTS,
     DEFAULT_GRANTS,
     NO_GRANTS,
@@ -33,7 +38,7 @@ from raftos.state.domains.access.policy_types import (
     MAX_GRANTS,
     MAX_POLICY_BYTES,
     PERSONAL,
-    PERSONAL_GRANTS,
+    PERSONAL_ROOMS,
     POLICIES,
     UNRESTRICTED,
     AccessPolicies,
@@ -52,6 +57,7 @@ from raftos.state.domains.access.policy_types import (
     heir_policy,
     personal_grants,
 )
+from raftos.state.domains.access.team_types import Membership, team_data_grants, team_job_grants
 from raftos.state.domains.access.types import CHANGES, CLUSTER_PRINCIPAL, POLICY_ROLES
 from raftos.state.domains.access.user_types import NAMED_SECRETS, ScopeOfSecrets, SetSecretScope
 from raftos.state.limits import shown
@@ -76,6 +82,12 @@ SELECT 'token:' || id FROM tokens WHERE user IS NULL AND source IS NULL
     AND role IN ('viewer', 'user', 'operator')
 EXCEPT SELECT principal FROM policy_attachments
 """
+_UNCONFIRMED = """
+SELECT principal FROM old_defaults
+LEFT JOIN users ON principal GLOB 'user:*' AND users.name = substr(principal, 6)
+LEFT JOIN tokens ON principal GLOB 'token:*' AND tokens.id = substr(principal, 7)
+WHERE ifnull(users.role, tokens.role) IN ('viewer', 'user') ORDER BY principal
+"""
 
 
 class _StoredPolicy(AccessPolicy, frozen=True):
@@ -91,6 +103,7 @@ class Subject(NamedTuple):
     name: str | None
     """The value of `{user}`."""
     withheld: tuple[str, ...] = ()
+    teams: tuple[Membership, ...] = ()
 
 
 def grants_of(db: sqlite3.Connection, principal: str) -> Grants:
@@ -132,9 +145,12 @@ def name_prefixes(
 
 
 def owns_path(db: sqlite3.Connection, principal: str, path: str) -> bool:
-    """Whether a `{user}` write grant of its policies, or of `personal`, gives a principal this file path."""
+    """Whether a `{user}` write grant of its policies or `personal`, or a team that it owns, has a path."""
     if (subject := subject_of(db, principal)) is None or subject.name is None:
         return False
+    owned = [each.team for each in subject.teams if each.rank == "owner"]
+    if any(f"{path}/".startswith((f"/{team}/", f"/.jobs/{team}/")) for team in owned):
+        return True
     named = name_prefixes(db, subject.name, [PERSONAL, *effective(db, principal)], writable=True)
     own = (each for each in named if not user_names.overlaps(each, subject.withheld))
     return f"files:{path}/".startswith(tuple(own))
@@ -155,8 +171,9 @@ def _variable(name: str | None) -> str | None:
 
 
 def _compile(db: sqlite3.Connection, subject: Subject, names: list[str]) -> Grants:
-    """Combine the named policies into the grants of a subject, without its withheld prefixes."""
+    """Combine the named policies and its teams' into a subject's grants, without its withheld prefixes."""
     policies = [policy for name in names if (policy := _policy(db, name, subject.name or ""))]
+    policies += [_team_policy(db, each) for each in subject.teams]
     user = _variable(subject.name)
 
     def is_withheld(grant: str) -> bool:
@@ -171,7 +188,21 @@ def _compile(db: sqlite3.Connection, subject: Subject, names: list[str]) -> Gran
         read=compiled(grant for each in policies for grant in each.read + each.write),
         write=compiled(grant for each in policies for grant in each.write),
         rate=max((each.rate for each in policies if each.rate), default=None),
+        teams=frozenset(each.team for each in subject.teams),
     )
+
+
+def _team_policy(db: sqlite3.Connection, membership: Membership) -> AccessPolicy:
+    """Return what a membership grants: the team's names, and the policies that are attached to the team."""
+    team = membership.team
+    attached = [policy for name in attached_to(db, f"team:{team}") if (policy := _policy(db, name))]
+    read = [grant for each in attached for grant in each.read if USER_VARIABLE not in grant]
+    write = [grant for each in attached for grant in each.write if USER_VARIABLE not in grant]
+    write += [*team_data_grants(team), *team_job_grants(team), "tasks"]
+    if membership.rank != "reader":
+        return AccessPolicy(team, tuple(read), tuple(write))
+    visible = (grant for grant in read + write if grant not in ACTIONS and not grant.startswith("secret:"))
+    return AccessPolicy(team, tuple(visible))
 
 
 def subject_of(db: sqlite3.Connection, principal: str) -> Subject | None:
@@ -179,12 +210,17 @@ def subject_of(db: sqlite3.Connection, principal: str) -> Subject | None:
     if principal in {CLUSTER_PRINCIPAL, ANONYMOUS}:
         return Subject("user" if principal == ANONYMOUS else "admin", None)
     kind, _, key = principal.partition(":")
+    teams = tuple(memberships.of(db, principal))
+    if kind == "team":
+        return Subject("user", None, teams=teams) if teams else None
     if (row := db.execute(_USER if kind == "user" else _TOKEN, (key,)).fetchone()) is None:
         return None
     role, name = row
     if name is None or (earlier := user_names.removed(db, name)) is None:
-        return Subject(role, name)
-    return Subject(role, name, earlier.withheld) if kind == "user" else Subject(role, None)
+        return Subject(role, name, teams=teams)
+    return (
+        Subject(role, name, earlier.withheld, teams) if kind == "user" else Subject(role, None, teams=teams)
+    )
 
 
 def _stored(db: sqlite3.Connection, name: str) -> _StoredPolicy | None:
@@ -198,11 +234,13 @@ def _policy(db: sqlite3.Connection, name: str, user: str = "") -> AccessPolicy |
     if name == UNRESTRICTED:
         return AccessPolicy(name)
     stored = _stored(db, name)
-    if stored is None and name == PERSONAL and enabled_level(db) >= TEAMS_SINCE:
-        return AccessPolicy(name, write=personal_grants(user))
+    level = enabled_level(db)
+    if stored is None and name == PERSONAL and level >= TEAMS_SINCE:
+        withheld = PERSONAL_ROOMS if user_names.has_withheld_rooms(db, user) else ()
+        return AccessPolicy(name, write=_without(personal_grants(user, level), withheld))
     if stored is None:
         return None
-    unsafe = set(PERSONAL_GRANTS).difference(personal_grants(user)) if stored.is_built_in else set()
+    unsafe = _without(personal_grants("", level), personal_grants(user, level)) if stored.is_built_in else ()
     return AccessPolicy(name, _without(stored.read, unsafe), _without(stored.write, unsafe), stored.rate)
 
 
@@ -226,7 +264,40 @@ def attached_to(db: sqlite3.Connection, principal: str) -> list[str]:
 def effective(db: sqlite3.Connection, principal: str) -> list[str]:
     """Return the names of the policies that apply to a principal: those attached, or else the default."""
     names = _attached(db, principal)
-    return names if names is not None else _attached(db, ANONYMOUS) or [UNRESTRICTED]
+    if names is not None or memberships.team_named_by(principal):
+        return names or []
+    if principal == ANONYMOUS or _has_old_default(db, principal):
+        return [UNRESTRICTED]
+    return [default_name(db)]
+
+
+def has_chosen_default(db: sqlite3.Connection) -> bool:
+    return bool(_attached(db, ANONYMOUS))
+
+
+def default_name(db: sqlite3.Connection) -> str:
+    """Return the name of the policy that a new user gets."""
+    if chosen := _attached(db, ANONYMOUS):
+        return chosen[0]
+    return PERSONAL if enabled_level(db) >= PRIVATE_SINCE else UNRESTRICTED
+
+
+def has_default(db: sqlite3.Connection, principal: str) -> bool:
+    """Whether no policy was ever attached to a principal."""
+    return _attached(db, principal) is None
+
+
+def _has_old_default(db: sqlite3.Connection, principal: str) -> bool:
+    if enabled_level(db) < PRIVATE_SINCE:
+        return False
+    return db.execute("SELECT 1 FROM old_defaults WHERE principal = ?", (principal,)).fetchone() is not None
+
+
+def unconfirmed(db: sqlite3.Connection) -> list[str]:
+    """Return the principals that reach everything only because `unrestricted` once was the default."""
+    if enabled_level(db) < PRIVATE_SINCE:
+        return []
+    return [principal for (principal,) in db.execute(_UNCONFIRMED)]
 
 
 def _no_policy(name: str) -> Rejected:
@@ -235,7 +306,8 @@ def _no_policy(name: str) -> Rejected:
 
 def _no_principal(principal: str) -> Rejected:
     return Rejected(
-        "not_found", f"there is no principal {shown(principal)}; name a user, or a token that is not a login"
+        "not_found",
+        f"there is no principal {shown(principal)}; name a user, a team, or a token that is not a login",
     )
 
 
@@ -253,13 +325,19 @@ def set_attached(db: sqlite3.Connection, principal: str, names: Iterable[str], c
         "REPLACE INTO policy_attachments (principal, policies) VALUES (?, ?)",
         (principal, " ".join(sorted(set(names)))),
     )
+    if context.level >= PRIVATE_SINCE:  # A chosen default applies to all who have no policy.
+        db.execute("DELETE FROM old_defaults WHERE ?1 IN (principal, ?2)", (principal, ANONYMOUS))
     context.counts[CHANGES] += 1
 
 
-def delete_attached(db: sqlite3.Connection, principal: str, context: Context) -> None:
-    """Delete a removed principal's attachments, so that a later one of that name does not inherit them."""
+def forget(db: sqlite3.Connection, principal: str, context: Context) -> None:
+    """Delete a removed principal's policies and memberships, so that a later one of that name has none."""
     if context.level >= POLICIES_SINCE:
         db.execute("DELETE FROM policy_attachments WHERE principal = ?", (principal,))
+    if context.level >= PRIVATE_SINCE:
+        db.execute("DELETE FROM old_defaults WHERE principal = ?", (principal,))
+    for each in memberships.of(db, principal):
+        memberships.leave(db, principal, each.team, context)
 
 
 def apply_set(db: sqlite3.Connection, command: SetPolicy, context: Context) -> Result:
@@ -330,6 +408,8 @@ def apply_attach(db: sqlite3.Connection, command: AttachPolicy, context: Context
         return _no_principal(command.principal)
     if subject.role not in POLICY_ROLES:
         return Rejected("conflict", f"policies do not affect the role {subject.role} of {command.principal}")
+    if command.name == UNRESTRICTED and memberships.team_named_by(command.principal):
+        return Rejected("conflict", f"a team cannot have the policy {UNRESTRICTED}; attach one with grants")
     names = sorted({*(_attached(db, command.principal) or ()), command.name})
     if len(names) > MAX_ATTACHED:
         return Rejected("limit_reached", f"{command.principal} has {MAX_ATTACHED} policies; detach one")
@@ -376,7 +456,7 @@ def list_policies(db: sqlite3.Connection, _query: ListPolicies) -> AccessPolicie
     ]
     is_named = db.execute("SELECT 1 FROM tallies WHERE name = ? AND value", (NAMED_SECRETS,)).fetchone()
     with_default = sorted(principal for (principal,) in db.execute(_WITH_DEFAULT))
-    return AccessPolicies(items, effective(db, ANONYMOUS)[0], with_default, bool(is_named))
+    return AccessPolicies(items, default_name(db), with_default, bool(is_named), unconfirmed(db))
 
 
 def check_access(db: sqlite3.Connection, query: CheckAccess) -> Decision:
@@ -391,8 +471,11 @@ def check_access(db: sqlite3.Connection, query: CheckAccess) -> Decision:
     if (kind, query.mode) == ("tasks", "read"):
         return Decision(allowed=True, reason="every principal can read its own tasks")
     for policy in effective(db, query.principal):
-        if _compile(db, subject, [policy]).allows(query.mode, kind, name):
+        if _compile(db, subject._replace(teams=()), [policy]).allows(query.mode, kind, name):
             return Decision(allowed=True, reason=f"allowed by the policy {policy}")
+    for each in subject.teams:
+        if _compile(db, subject._replace(teams=(each,)), []).allows(query.mode, kind, name):
+            return Decision(allowed=True, reason=f"allowed by the team {each.team}")
     return Decision(allowed=False, reason=f"missing grant: {query.mode} {query.resource}")
 
 

@@ -15,6 +15,8 @@ from raftos.levels import (
     FAIR_SHARE_SINCE,
     POLICIES_SINCE,
     POLICY_UPDATES_SINCE,
+    PRIVATE_SINCE,
+    TEAM_OWNERS_SINCE,
 )
 from raftos.state.command import Answers, Command, Query, described
 from raftos.state.domains.access.grants import Mode, canonical, check_grant, parse_resource
@@ -38,23 +40,26 @@ PERSONAL_GRANTS = (
     "service:{user}--", "trigger:{user}--", "tasks",
 )  # fmt: skip
 """The write grants of the built-in policy `personal`. A stored policy of that name replaces it."""
+PERSONAL_ROOMS = ("chat:{user}", "chat:{user}--*")
+"""What `personal` also grants from `PRIVATE_SINCE` on."""
 _NAME = re.compile("[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 PolicyName = Annotated[str, described("The policy's name.", minLength=1, maxLength=64, examples=["team-a"])]
-PrincipalName = Annotated[str, described("`user:NAME` or `token:ID`.", examples=["user:ann"])]
+PrincipalName = Annotated[str, described("`user:NAME`, `team:NAME` or `token:ID`.", examples=["user:ann"])]
 Grant = Annotated[str, described("`KIND:PATTERN`, `tasks` or `compact`.", examples=["kv:team-a/"])]
 
 
-def personal_grants(user: str) -> tuple[str, ...]:
+def personal_grants(user: str, level: int) -> tuple[str, ...]:
     """Return a user's grants under the built-in `personal`, without any that would reach other users."""
     unsafe: tuple[str, ...] = ()
-    if user in {"lock", ".flows"}:
+    if user in {"lock", ".flows"} or (user == ".jobs" and level >= PRIVATE_SINCE):
         unsafe = ("kv:{user}/",)
     elif user in {".", ".."}:
         unsafe = ("files:",)
     elif "--" in f"{user}-":  # `ann--` also covers `ann--x--` and `ann---`.
-        unsafe = ("service:", "trigger:")
-    return tuple(each for each in PERSONAL_GRANTS if not each.startswith(unsafe))
+        unsafe = ("service:", "trigger:", "chat:")
+    grants = PERSONAL_GRANTS + (PERSONAL_ROOMS if level >= PRIVATE_SINCE else ())
+    return tuple(each for each in grants if not each.startswith(unsafe))
 
 
 def heir_policy(user: str) -> str:
@@ -78,13 +83,17 @@ def _check_editable(name: str) -> None:
 
 def _check_principal(principal: str) -> None:
     check_name("principal", principal, MAX_PRINCIPAL_BYTES)
-    if not principal.startswith(("user:", "token:")):
-        raise InvalidInput(f"the principal {shown(principal)} must be user:NAME or token:ID")
+    if not principal.startswith(("user:", "team:", "token:")):
+        raise InvalidInput(f"the principal {shown(principal)} must be user:NAME, team:NAME or token:ID")
 
 
 def _check_attachment(command: AttachPolicy | DetachPolicy) -> None:
     check_policy_name(command.name)
     _check_principal(command.principal)
+
+
+def _attachment_level(command: AttachPolicy | DetachPolicy) -> int:
+    return TEAM_OWNERS_SINCE if command.principal.startswith("team:") else POLICIES_SINCE
 
 
 class PolicyContents(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -187,7 +196,7 @@ class RemovePolicy(Command, frozen=True, tag="access.remove_policy"):
 
 
 class AttachPolicy(Command, frozen=True, tag="access.attach_policy"):
-    """Attach a policy to a user or token, to which the default policy then no longer applies.
+    """Attach a policy to a team, or to a user or token, to which the default policy then no longer applies.
 
     Rejected with `not_found`, `limit_reached`, and `conflict` for a role that policies do not affect.
     """
@@ -198,6 +207,7 @@ class AttachPolicy(Command, frozen=True, tag="access.attach_policy"):
     principal: PrincipalName
 
     validate = _check_attachment
+    value_level = _attachment_level
 
 
 class DetachPolicy(Command, frozen=True, tag="access.detach_policy"):
@@ -209,6 +219,7 @@ class DetachPolicy(Command, frozen=True, tag="access.detach_policy"):
     principal: PrincipalName
 
     validate = _check_attachment
+    value_level = _attachment_level
 
 
 class SetDefaultPolicy(Command, frozen=True, tag="access.default_policy"):
@@ -262,6 +273,9 @@ class AccessPolicies(msgspec.Struct, frozen=True):
     named_secrets: Annotated[bool, described("Whether delegated credentials read only named secrets.")] = (
         False
     )
+    unconfirmed: Annotated[
+        list[str], described("Those of `with_default` that still have `unrestricted`, the former default.")
+    ] = []
 
 
 class Attachment(msgspec.Struct, frozen=True):

@@ -1,7 +1,8 @@
 """Principals: the stable owners of tasks and other work.
 
-A principal is a user, a token without a user, or the holder of the cluster secret. It gets a number when it
-first owns something. Numbers are never reused, so a new user does not inherit the work of a removed user with
+A principal is a user, a team, a token without a user, or the holder of the cluster secret. It gets a number
+when it first owns something.
+Numbers are never reused, so a new user does not inherit the work of a removed user with
 the same name. The tables exist from `PRINCIPALS_SINCE` on.
 
 A command that stores work checks `role_of(origin)` first, and then stores `bind(origin)`.
@@ -18,9 +19,10 @@ import sqlite3
 import msgspec
 
 from raftos.errors import NotFound
-from raftos.levels import DISABLED_USERS_SINCE, PRINCIPALS_SINCE, TOKEN_NAMES_SINCE
+from raftos.levels import DISABLED_USERS_SINCE, PRINCIPALS_SINCE, TEAM_OWNERS_SINCE, TOKEN_NAMES_SINCE
 from raftos.state.command import Rejected
 from raftos.state.domain import Context
+from raftos.state.domains.access import memberships
 from raftos.state.domains.access.types import CLUSTER_LOGIN, CLUSTER_PRINCIPAL, USER_ROLES, Origin, UserRole
 from raftos.state.limits import shown
 from raftos.state.tally import enabled_level
@@ -54,24 +56,30 @@ def number_of(db: sqlite3.Connection, principal: str) -> int | None:
     return row[0] if row else None
 
 
-def qualified(name: str) -> str:
-    """Return the principal for a name that a person typed: a bare name is a user."""
+def qualified(db: sqlite3.Connection, name: str) -> str:
+    """Return the principal for a name that a person typed: a bare name is a team or else a user."""
+    if memberships.exists(db, name):
+        return f"team:{name}"
+    if name.startswith("team:") and enabled_level(db) >= TEAM_OWNERS_SINCE:
+        return name
     return name if name == CLUSTER_PRINCIPAL or name.startswith(("user:", "token:")) else f"user:{name}"
 
 
 def named(db: sqlite3.Connection, name: str) -> Origin:
     """Return the origin of the existing principal for a name that a person typed. Raises NotFound."""
-    origin = Origin(qualified(name))
+    origin = Origin(qualified(db, name))
     if role_of(db, origin) is None:
-        raise NotFound(f"there is no principal {shown(origin.principal)}; give a user's name or token:ID")
+        raise NotFound(
+            f"there is no principal {shown(origin.principal)}; give the name of a user or team, or token:ID"
+        )
     return origin
 
 
 def new_owner(db: sqlite3.Connection, given: str) -> tuple[str, Origin] | Rejected:
     """Return the display name and origin of the principal to which an admin gives work."""
-    origin = Origin(qualified(given))
+    origin = Origin(qualified(db, given))
     if launch_rejection(db, origin):
-        return Rejected("not_found", f"{shown(given)} is not a user or token that may run tasks")
+        return Rejected("not_found", f"{shown(given)} is not a user, team or token that may run tasks")
     kind, _, name = origin.principal.partition(":")
     if kind == "token":
         [(name,)] = db.execute("SELECT name FROM tokens WHERE id = ?", (name,))
@@ -107,7 +115,19 @@ def is_owner(db: sqlite3.Connection, caller: Origin, stored: Origin) -> bool:
     """
     if caller.role_limit and not caller.delegate and not _is_within(role_of(db, stored), caller.role_limit):
         return False
-    return belongs_to(db, stored, caller.principal) and caller.delegate in {"", stored.delegate}
+    return controls(db, caller.principal, stored) and caller.delegate in {"", stored.delegate}
+
+
+def controls(db: sqlite3.Connection, principal: str, stored: Origin) -> bool:
+    """Whether stored work belongs to a principal, or to a team for which it works."""
+    team = memberships.team_named_by(stored.principal)
+    is_member = team is not None and memberships.works_for(db, principal, team)
+    return belongs_to(db, stored, stored.principal if is_member else principal)
+
+
+def visible_to(db: sqlite3.Connection, principal: str) -> list[str]:
+    """Return the principals whose work a restricted principal may see: itself and its teams."""
+    return sorted({principal, *(f"team:{each.team}" for each in memberships.of(db, principal))})
 
 
 def _is_within(role: UserRole | None, limit: UserRole) -> bool:
@@ -128,6 +148,8 @@ def role_of(db: sqlite3.Connection, origin: Origin) -> UserRole | None:
     kind, _, name = origin.principal.partition(":")
     if kind == CLUSTER_PRINCIPAL:
         return origin.role_limit or "admin"
+    if kind == "team":
+        return lower_role("user", origin.role_limit or "user") if memberships.exists(db, name) else None
     row = db.execute(_USER_ROLE if kind == "user" else _TOKEN_ROLE, (name,)).fetchone()
     if row is None or row[0] not in USER_ROLES:
         return None

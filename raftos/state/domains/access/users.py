@@ -16,7 +16,8 @@ from raftos.levels import (
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
-from raftos.state.domains.access import former_tokens, names, policies, principals
+from raftos.state.domains.access import former_tokens, memberships, names, policies, principals
+from raftos.state.domains.access.team_types import Rank
 from raftos.state.domains.access.types import (
     CHANGES,
     POLICY_ROLES,
@@ -90,6 +91,8 @@ def _reject_new(db: sqlite3.Connection, name: str, context: Context) -> Rejected
                 count=context.counts[USERS],
             ),
         )
+    if memberships.exists(db, name):
+        return Rejected("conflict", f"a team is named {name}; choose another name for the user")
     if names.is_holder_name(db, name):
         return Rejected("conflict", f"{shown(name)} denotes a later holder of a removed name; choose another")
     if tokens := _conflicting_tokens(db, name, context):
@@ -115,6 +118,8 @@ def apply_put(db: sqlite3.Connection, command: PutUser, context: Context) -> Res
         return Rejected("conflict", f"the user {name} {cause}, so nothing was saved")
     if known is None and (rejected := _reject_new(db, name, context)):
         return rejected
+    if command.teams and (rejected := memberships.reject_joining(db, name, command.teams)):
+        return rejected
     if command.policies is not msgspec.UNSET:
         if command.role not in POLICY_ROLES:
             return Rejected("conflict", f"policies do not affect the role {command.role}")
@@ -129,6 +134,10 @@ def apply_put(db: sqlite3.Connection, command: PutUser, context: Context) -> Res
             withheld = _withheld(db, name, prefixes)
             revision = context.revision if context.level >= NAME_REUSE_SINCE else 0
             names.save(db, name, earlier._replace(withheld=withheld, reused_revision=revision))
+    for team in command.teams or ():
+        if memberships.rank_in(db, f"user:{name}", team) is None:
+            rank: Rank = "reader" if command.role == "viewer" else "member"
+            memberships.set_rank(db, f"user:{name}", team, rank, context)
     if command.logout:
         _delete_tokens(db, name, context)
     _, old_password = known or (None, None)
@@ -169,7 +178,8 @@ def apply_remove(db: sqlite3.Connection, command: RemoveUser, context: Context) 
     if context.level >= TEAMS_SINCE:
         names.remember(db, command.name, policies.effective(db, principal))
     principals.retire(db, principal, context, cancel_tasks=True)
-    policies.delete_attached(db, principal, context)
+    policies.forget(db, principal, context)
+    names.release_rooms(db, command.name)
     context.counts[USERS] -= 1
     _delete_tokens(db, command.name, context)
     context.counts[CHANGES] += 1
@@ -191,6 +201,8 @@ def apply_set_password(db: sqlite3.Connection, command: SetPassword, context: Co
 def apply_release_name(db: sqlite3.Connection, command: ReleaseName, context: Context) -> Result:
     if db.execute(_USER, (command.name,)).fetchone() is None:
         return missing(command.name)
+    if command.inherit and names.release_rooms(db, command.name):
+        context.counts[CHANGES] += 1
     if earlier := names.removed(db, command.name):
         withheld = _withheld(db, command.name, earlier.withheld, inherit=command.inherit)
         holder = earlier.former if command.inherit else earlier.holder

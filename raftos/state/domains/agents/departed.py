@@ -20,7 +20,7 @@ from raftos.levels import AGENT_EXPIRY_SINCE, VOLUMES_SINCE
 from raftos.state.command import Command, Ok, Result
 from raftos.state.domain import Context
 from raftos.state.domains.access import CHANGES, Expired, RevokeAgent
-from raftos.state.domains.access.domain import AGENT_CREDENTIAL, apply_revoke_agent
+from raftos.state.domains.access.tokens import AGENT_CREDENTIAL, apply_revoke_agent
 from raftos.state.domains.agents import former_names
 from raftos.state.domains.agents.types import AGENTS, SHUTTING_DOWN, AgentForgotten, Expire, Lead
 from raftos.state.tally import enabled_level

@@ -12,7 +12,8 @@ from raftos.errors import InvalidInput
 from raftos.levels import REFUSALS_SINCE, VOLUMES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
-from raftos.state.domains.access import OriginField, principals
+from raftos.state.domains.access import OriginField, principals, team_work
+from raftos.state.domains.access.team_work import WorkOwner
 from raftos.state.domains.services import records
 from raftos.state.domains.services.records import External, ServiceRecord, Template
 from raftos.state.domains.services.settings import DEFAULT_CPU, MAX_EXTERNAL, SERVICES, Route, ServiceSettings
@@ -30,7 +31,7 @@ from raftos.state.domains.services.types import (
     ServiceChange,
     StopService,
 )
-from raftos.state.domains.tasks import check_spec
+from raftos.state.domains.tasks import check_spec, owners
 from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.volumes import domain as volumes
 from raftos.state.limits import shown
@@ -74,6 +75,14 @@ def editable(
     return record
 
 
+def first_owner(db: sqlite3.Connection, command: PutService | RegisterInstance) -> WorkOwner | Rejected:
+    """Return the owner of the service that a command creates. An external one runs nothing as a team."""
+    caller = WorkOwner(command.owner, principals.caller_of(command.origin))
+    if isinstance(command, RegisterInstance):
+        return caller
+    return team_work.owner_of_named(db, caller, command.team, command.name)
+
+
 def _editable_or_new(
     db: sqlite3.Connection,
     command: PutService | RegisterInstance,
@@ -84,12 +93,13 @@ def _editable_or_new(
     if records.load(db, command.name) is None:
         if context.counts[SERVICES] >= context.most[SERVICES]:
             return Rejected("limit_reached", f"the quota `{SERVICES}` of {context.most[SERVICES]} is reached")
-        if reason := principals.launch_rejection(db, principals.caller_of(command.origin)):
+        owner = first_owner(db, command)
+        if isinstance(owner, Rejected):
+            return owner
+        if reason := principals.launch_rejection(db, owner.origin):
             return Rejected("denied", f"the service cannot run: {reason}")
         rollout = Rollout(0, "complete", context.time_ms)
-        return ServiceRecord(
-            command.name, command.owner, principals.caller_of(command.origin), settings, rollout
-        )
+        return ServiceRecord(command.name, owner.name, owner.origin, settings, rollout)
     record = editable(db, command.name, command.origin)
     return record if isinstance(record, Rejected) else refuse_mode(record, settings) or record
 
@@ -145,11 +155,14 @@ def refuse_omissions(record: ServiceRecord, command: PutService, current: Templa
     return None
 
 
-def refuse_image(db: sqlite3.Connection, record: ServiceRecord, command: PutService) -> Rejected | None:
-    """Reject a container image that the service's owner may not run."""
+def refuse_work(db: sqlite3.Connection, record: ServiceRecord, command: PutService) -> Rejected | None:
+    """Reject a definition that is meant for another owner, or that the service's owner may not run."""
+    owner = WorkOwner(record.owner, record.origin)
+    if rejected := team_work.reject_other_owner("service", record.name, owner, command.team):
+        return rejected
     if reason := principals.image_rejection(db, record.origin, command.spec.image):
         return Rejected("denied", f"the service cannot run: {reason}")
-    return None
+    return owners.reject_foreign(db, record.origin, command.spec)
 
 
 def refuse_volumes(
@@ -230,7 +243,7 @@ def apply_put(db: sqlite3.Connection, command: PutService, context: Context) -> 
     record = _editable_or_new(db, command, command.settings, context)
     if isinstance(record, Rejected):
         return record
-    if rejected := refuse_image(db, record, command):
+    if rejected := refuse_work(db, record, command):
         return rejected
     if command.if_revision not in {None, record.revision}:
         why = "was changed meanwhile; retry" if command.if_revision else "exists; use `raftos service update`"

@@ -23,6 +23,7 @@ from raftos.errors import InvalidInput
 from raftos.levels import CHECK_HOST_SINCE, ROLLOUTS_SINCE, SERVICES_SINCE, VOLUMES_SINCE
 from raftos.state.command import Answers, Command, Event, Query, described
 from raftos.state.domains.access import OriginField
+from raftos.state.domains.access.team_types import TeamField, check_team_field
 from raftos.state.domains.services.settings import (
     MAX_BEFORE_BYTES,
     MAX_REPLICAS,
@@ -113,9 +114,11 @@ class PutService(ServiceCommand, frozen=True, tag="services.put"):
         since(ROLLOUTS_SINCE),
     ] = msgspec.UNSET
     check_host: CheckHost = msgspec.UNSET
+    team: TeamField = msgspec.UNSET
 
     def validate(self) -> None:
         super().validate()
+        check_team_field(self.team)
         check_host_header(self.check_host or "", self.check)
         spec = self.spec
         if self.volumes:

@@ -22,7 +22,7 @@ from raftos.state.domains.tasks import ASSIGNED, NUMBER_BITS, PENDING, RUNNING, 
 from raftos.state.domains.tasks import queries as tasks
 from raftos.state.domains.tasks.instance import SessionOptions
 from raftos.state.domains.tasks.lifecycle import decode_kept
-from raftos.state.domains.tasks.naming import owned_by
+from raftos.state.domains.tasks.naming import Numbers, owned_by
 from raftos.state.limits import MAX_COLUMN
 from raftos.state.tally import enabled_level
 
@@ -136,16 +136,16 @@ def detail(db: sqlite3.Connection, session: str) -> SessionDetail:
     )
 
 
-def session_ids(db: sqlite3.Connection, query: ListSessions, principal: int | None = None) -> list[str]:
+def session_ids(db: sqlite3.Connection, query: ListSessions, owners: Numbers = None) -> list[str]:
     """Return the ids of a page of sessions, newest first, and one extra id if more follow."""
     if enabled_level(db) < SESSIONS_SINCE:
         return []
     values = query.closed, int(query.cursor or MAX_COLUMN), query.limit + 1
-    return [str(number) for (number,) in db.execute(_LIST.format(owned_by(principal)), values)]
+    return [str(number) for (number,) in db.execute(_LIST.format(owned_by(owners)), values)]
 
 
-def list_sessions(db: sqlite3.Connection, query: ListSessions, principal: int | None = None) -> SessionPage:
-    ids = session_ids(db, query, principal)
+def list_sessions(db: sqlite3.Connection, query: ListSessions, owners: Numbers = None) -> SessionPage:
+    ids = session_ids(db, query, owners)
     items = [detail(db, each) for each in ids[: query.limit] if load(db, each)]
     return SessionPage(items, ids[-2] if len(ids) > query.limit else None)
 

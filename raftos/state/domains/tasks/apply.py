@@ -25,10 +25,11 @@ from raftos.levels import (
 from raftos.state.command import Ok, Rejected, Result, encode_compact
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, deposed
-from raftos.state.domains.access import Origin, principals
+from raftos.state.domains.access import Origin, principals, team_work
+from raftos.state.domains.access.team_work import WorkOwner
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.agents.former_names import exclusion_rejection
-from raftos.state.domains.tasks import cause_rows, notices, parts
+from raftos.state.domains.tasks import cause_rows, notices, owners, parts
 from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.tasks.causes import UNREACHABLE, Cause, classify
 from raftos.state.domains.tasks.defaults import KEEPS_LOGS, PAUSES, PREEMPTIBLE
@@ -105,6 +106,19 @@ _GROW = """
 UPDATE submissions SET count = count + ?1, open = open + ?1, growing = ?2,
     ended_ms = CASE WHEN open + ?1 = 0 AND NOT ?2 THEN ?3 END WHERE id = ?4
 """
+
+
+def apply_callers_submit(db: sqlite3.Connection, command: Submit, context: Context) -> Result:
+    """Apply a client's submission, as a team's if it is for one."""
+    caller = WorkOwner(command.owner, principals.caller_of(command.origin))
+    owner = team_work.owner_of(db, caller, command.team)
+    if isinstance(owner, Rejected):
+        return owner
+    if owner is caller:
+        return apply_submit(db, command, context)
+    if rejected := owners.reject_foreign(db, owner.origin, command.spec):
+        return rejected
+    return apply_submit(db, msgspec.structs.replace(command, owner=owner.name, origin=owner.origin), context)
 
 
 def apply_submit(

@@ -16,13 +16,13 @@ from raftos.levels import (
 from raftos.state.domain import Domain
 from raftos.state.domains.tasks.apply import (
     apply_assign,
+    apply_callers_submit,
     apply_explain,
     apply_extend,
     apply_finish,
     apply_lose,
     apply_recall,
     apply_start,
-    apply_submit,
 )
 from raftos.state.domains.tasks.assign_new import AssignNew, apply_assign_new
 from raftos.state.domains.tasks.defaults import (
@@ -214,7 +214,7 @@ DOMAIN = Domain(
     name="tasks",
     schema=SCHEMA,
     commands={
-        Submit: apply_submit,
+        Submit: apply_callers_submit,
         Extend: apply_extend,
         Cancel: apply_cancel,
         Retry: apply_retry,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import sqlite3
-from collections.abc import Generator
+from collections.abc import Collection, Generator
 from contextlib import closing
 from typing import NamedTuple
 
@@ -142,9 +142,15 @@ def _program_name(argv: tuple[str, ...]) -> str:
     return names[0][:MAX_NAME_BYTES]
 
 
-def owned_by(principal: int | None) -> str:
-    """An SQL condition that selects one principal's submissions, or all submissions if None."""
-    return "TRUE" if principal is None else f"principal = {principal:d} AND principal > 0"
+Numbers = Collection[int] | None
+"""The numbers of the principals to whose work a query is limited; None for all."""
+
+
+def owned_by(numbers: Numbers) -> str:
+    """An SQL condition that selects these principals' submissions, or all submissions if None."""
+    if numbers is None:
+        return "TRUE"
+    return f"principal IN ({', '.join(f'{number:d}' for number in numbers)}) AND principal > 0"
 
 
 class Candidate(NamedTuple):
@@ -155,7 +161,7 @@ class Candidate(NamedTuple):
 
 
 def search(
-    db: sqlite3.Connection, query: List | ListSubmissions, first: int, last: int, principal: int | None
+    db: sqlite3.Connection, query: List | ListSubmissions, first: int, last: int, owners: Numbers
 ) -> Generator[Candidate | int]:
     """Yield the submissions from `last` down to `first`: as a Candidate if they match, or else their number.
 
@@ -166,7 +172,7 @@ def search(
     (low, high) = STATE_RANGES[query.state]
     node = getattr(query, "node", None)
     values = {**wanted, "first": first, "last": last, "low": low, "high": high, "node": node}
-    conditions = f"{owned_by(principal)} AND {_HAS_TASK if query.state or node else 'TRUE'}"
+    conditions = f"{owned_by(owners)} AND {_HAS_TASK if query.state or node else 'TRUE'}"
     if isinstance(query, ListSubmissions) and query.name and not query.with_archived:
         conditions += f" AND {not_archived(db)}"
     for source in _sources(query.state, list(wanted)) if enabled_level(db) >= NAMES_SINCE else [_ANY]:

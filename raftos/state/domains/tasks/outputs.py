@@ -18,7 +18,7 @@ from raftos.levels import OUTPUT_FOLDERS_SINCE, OUTPUT_RECORDS_SINCE
 from raftos.state.command import Rejected
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin
-from raftos.state.domains.access.grants import missing_grant
+from raftos.state.domains.access.grants import MissingGrant
 from raftos.state.domains.files import tree_copy
 from raftos.state.domains.files.tree import find
 from raftos.state.domains.tasks.causes import LAUNCHER_FAILED, NOT_STORED, Cause
@@ -73,7 +73,7 @@ def check_destination(db: sqlite3.Connection, origin: Origin | None, spec: Spec)
     if origin is not None:
         grants = grants_for_results(db, origin)
         if not grants.allows("write", "files", spec.output_to):
-            return Rejected("denied", missing_grant("write", "files", spec.output_to).message)
+            return Rejected("denied", MissingGrant("write", "files", spec.output_to).message)
     return tree_copy.check_folder(db, spec.output_to)
 
 

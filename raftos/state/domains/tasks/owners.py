@@ -10,9 +10,9 @@ from collections.abc import Iterable
 from typing import Annotated, ClassVar, NamedTuple
 
 from raftos.levels import PRINCIPALS_SINCE
-from raftos.state.command import Command, Ok, Result, described
+from raftos.state.command import Command, Ok, Rejected, Result, described
 from raftos.state.domain import Context
-from raftos.state.domains.access import Credential, Origin, former_tokens, policies, principals
+from raftos.state.domains.access import Credential, Origin, former_tokens, policies, principals, team_work
 from raftos.state.domains.access.grants import Grants
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.agents.domain import find_agent
@@ -23,7 +23,7 @@ from raftos.state.domains.tasks.lifecycle import (
     cancel_submission,
     decode_kept,
 )
-from raftos.state.domains.tasks.spec import CANCELLED, MAX_BULK, NUMBER_BITS, RUNNING, STOPPING, Spec
+from raftos.state.domains.tasks.spec import CANCELLED, MAX_BULK, NUMBER_BITS, RUNNING, STOPPING, Spec, job_of
 from raftos.state.domains.tasks.types import Done
 
 REVOKED_PER_ROUND = 10
@@ -167,6 +167,14 @@ def unfinished(db: sqlite3.Connection, principal: int, limit: int) -> list[str]:
 def running_without_owner(db: sqlite3.Connection) -> list[tuple[str, StoredSubmission]]:
     """The submissions of revoked principals that still have running tasks, with their ids."""
     return [(str(submission), decode_kept(blob)) for submission, blob in db.execute(_WITHOUT_OWNER)]
+
+
+def reject_foreign(db: sqlite3.Connection, owner: Origin, spec: Spec) -> Rejected | None:
+    """Reject a team's work whose secrets or script only its author can read."""
+    needs: list[team_work.Need] = [("read", "secret", name) for name in spec.secret_names]
+    if (job := job_of(spec)) and job.manifest:
+        needs.append(("read", "files", job.manifest))
+    return team_work.reject_foreign(db, owner, needs)
 
 
 def grants_for_results(db: sqlite3.Connection, origin: Origin) -> Grants:

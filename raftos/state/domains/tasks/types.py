@@ -31,6 +31,7 @@ from raftos.levels import (
 from raftos.state.command import Answers, Command, Query, described
 from raftos.state.compat.messages import reworded
 from raftos.state.domains.access import OriginField
+from raftos.state.domains.access.team_types import TeamField, check_team_field
 from raftos.state.domains.tasks import job_commands
 from raftos.state.domains.tasks.causes import Cause
 from raftos.state.domains.tasks.default_types import GetDefaults as GetDefaults
@@ -155,8 +156,10 @@ class Submit(Command, frozen=True, tag="tasks.submit"):
         described("A name for lists and logs; by default that of the program.", maxLength=MAX_NAME_BYTES),
         since(NAMES_SINCE),
     ] = msgspec.UNSET
+    team: TeamField = msgspec.UNSET
 
     def validate(self) -> None:
+        check_team_field(self.team)
         if self.name is not msgspec.UNSET:
             check_name("name", self.name, MAX_NAME_BYTES)
         check_spec(self.spec)

@@ -10,7 +10,8 @@ from msgspec.structs import replace
 from raftos.levels import REQUIRED_PATHS_SINCE, TRANSFERS_SINCE, VOLUME_PATHS_SINCE
 from raftos.state.command import Rejected, Result
 from raftos.state.domain import Context, Domain
-from raftos.state.domains.access import Origin, principals
+from raftos.state.domains.access import Origin, memberships, principals, team_work
+from raftos.state.domains.access.team_work import WorkOwner
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.agents.domain import find_agent
 from raftos.state.domains.files.apply import check_target
@@ -40,11 +41,10 @@ _STEPS = {
 
 def apply_start(db: sqlite3.Connection, command: StartTransfer, context: Context) -> Result:
     """Check an export, import or move of volumes, and store it with its list of steps."""
-    caller = principals.caller_of(command.origin)
-    if caller.delegate:
-        return Rejected(
-            "denied", "a JWT or task credential cannot transfer a volume; use a login's own token"
-        )
+    owner = _owner_of(db, command)
+    if isinstance(owner, Rejected):
+        return owner
+    caller = owner.origin
     chosen = _choose(db, command, caller, context)
     if isinstance(chosen, Rejected):
         return chosen
@@ -58,12 +58,12 @@ def apply_start(db: sqlite3.Connection, command: StartTransfer, context: Context
     origin = principals.bind(db, caller, context)
     suffix = f"-{context.revision}-{context.time_ms}"
     if command.volume and not chosen:
-        created = volumes.attach(db, command.volume, "", command.owner, origin, context)
+        created = volumes.attach(db, command.volume, "", owner.name, origin, context)
         created = replace(created, state="locked", node=node)
         volumes.save(db, created)
         chosen = [created]
     locks = command.kind == "export" and (command.stop or not all(each.service for each in chosen))
-    folder = f"/.jobs/{command.owner.replace('/', '%2F')}/runs/{context.revision}"
+    folder = f"/.jobs/{owner.name.replace('/', '%2F')}/runs/{context.revision}"
     first_steps = ["check", "stop"] if locks else ["check"]
     transfer = Transfer(
         id=context.revision,
@@ -72,7 +72,7 @@ def apply_start(db: sqlite3.Connection, command: StartTransfer, context: Context
         node=node,
         path=folder if command.kind == "move" else command.path,
         steps=[*first_steps, *_STEPS[command.kind], "clean_up"],
-        owner=command.owner,
+        owner=owner.name,
         origin=origin,
         suffix=suffix,
         step_since_ms=context.time_ms,
@@ -84,6 +84,25 @@ def apply_start(db: sqlite3.Connection, command: StartTransfer, context: Context
         if context.level >= REQUIRED_PATHS_SINCE:
             transfer.must_keep_path = command.force is not True
     return records.save(db, transfer, context.revision)
+
+
+def _owner_of(db: sqlite3.Connection, command: StartTransfer) -> WorkOwner | Rejected:
+    """Return who runs a transfer: the named team, a member's team whose volume it is, or else the caller."""
+    caller = principals.caller_of(command.origin)
+    if caller.delegate:
+        return Rejected(
+            "denied", "a JWT or task credential cannot transfer a volume; use a login's own token"
+        )
+    team = command.team or None
+    is_new_name = command.kind == "import" and "." not in command.volume
+    if team is None and command.volume and not is_new_name and principals.role_of(db, caller) != "admin":
+        volume = volumes.editable(db, command.volume, caller)
+        team = None if isinstance(volume, Rejected) else memberships.team_named_by(volume.principal)
+    owner = team_work.owner_of(db, WorkOwner(command.owner, caller), team)
+    if isinstance(owner, Rejected) or command.kind == "move":
+        return owner
+    need: team_work.Need = ("write" if command.kind == "export" else "read", "files", command.path)
+    return team_work.reject_foreign(db, owner.origin, [need]) or owner
 
 
 def _plan_copy(db: sqlite3.Connection, transfer: Transfer) -> None:

@@ -16,6 +16,7 @@ from raftos.levels import REQUIRED_PATHS_SINCE, TRANSFERS_SINCE
 from raftos.state import features
 from raftos.state.command import Answers, Command, Query, described
 from raftos.state.domains.access import Origin, OriginField
+from raftos.state.domains.access.team_types import TeamField, check_team_field
 from raftos.state.domains.files import check_path
 from raftos.state.domains.services.types import Owner
 from raftos.state.domains.tasks import Term
@@ -46,8 +47,10 @@ class StartTransfer(Command, frozen=True, tag="transfers.start"):
         described("Move or import even if the node cannot provide the volume's path."),
         features.since(REQUIRED_PATHS_SINCE),
     ] = msgspec.UNSET
+    team: TeamField = msgspec.UNSET
 
     def validate(self) -> None:
+        check_team_field(self.team)
         if self.kind == "export" and (bool(self.volume) == bool(self.node) or (self.stop and self.node)):
             raise InvalidInput(
                 "an export names a volume, or the node of a home, which has no service to stop"

@@ -10,8 +10,9 @@ from raftos.common.cron import time_text
 from raftos.levels import OUTCOMES_SINCE, REQUEUED_SCHEDULE_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
-from raftos.state.domains.access import Origin, OriginField, principals
-from raftos.state.domains.tasks import MAX_BULK, Submit
+from raftos.state.domains.access import OriginField, principals, team_work
+from raftos.state.domains.access.team_work import WorkOwner
+from raftos.state.domains.tasks import MAX_BULK, Submit, owners
 from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.tasks.apply import apply_submit
 from raftos.state.domains.tasks.lifecycle import cancel_submission, decode_kept
@@ -81,15 +82,22 @@ def _drop(db: sqlite3.Connection, statement: str, name: str, context: Context) -
     context.counts[STATE_BYTES] -= sum(ROW_BYTES + size for (size,) in db.execute(statement, (name,)))
 
 
+def first_owner(db: sqlite3.Connection, command: PutTrigger) -> WorkOwner | Rejected:
+    """Return the owner of the trigger that a command creates."""
+    caller = WorkOwner(command.owner, principals.caller_of(command.origin))
+    return team_work.owner_of_named(db, caller, command.team, command.name)
+
+
 def _new(db: sqlite3.Connection, command: PutTrigger, context: Context) -> TriggerRecord | Rejected:
     """Return an unsaved record for a new trigger, unless the quota or the caller's rights forbid it."""
     if context.counts[TRIGGERS] >= context.most[TRIGGERS]:
         return Rejected("limit_reached", f"the quota `{TRIGGERS}` of {context.most[TRIGGERS]} is reached")
-    if reason := principals.launch_rejection(db, principals.caller_of(command.origin)):
+    owner = first_owner(db, command)
+    if isinstance(owner, Rejected):
+        return owner
+    if reason := principals.launch_rejection(db, owner.origin):
         return Rejected("denied", f"the trigger cannot run: {reason}")
-    return TriggerRecord(
-        command.name, command.owner, principals.caller_of(command.origin), settings_of(command)
-    )
+    return TriggerRecord(command.name, owner.name, owner.origin, settings_of(command))
 
 
 def _cancel_unstarted(
@@ -117,13 +125,19 @@ def _cancel_unstarted(
             record.queued += 1
 
 
-def refuse_work(db: sqlite3.Connection, owner: Origin, command: PutTrigger, level: int) -> Rejected | None:
-    """Reject a definition whose runs the trigger's owner could not submit."""
+def refuse_work(
+    db: sqlite3.Connection, holder: WorkOwner, command: PutTrigger, level: int
+) -> Rejected | None:
+    """Reject a definition that is meant for another owner, or whose runs its owner could not submit."""
+    if rejected := team_work.reject_other_owner("trigger", command.name, holder, command.team):
+        return rejected
+    owner = holder.origin
     if reason := principals.image_rejection(db, owner, command.spec.image):
         return Rejected("denied", f"the trigger cannot run: {reason}")
     admission = Admission(db, owner, level)
     return (
-        check_destination(db, owner, command.spec)
+        owners.reject_foreign(db, owner, command.spec)
+        or check_destination(db, owner, command.spec)
         or reference_rejection(db, owner, command.spec, level)
         or admission.check_work(command.spec, command.priority)
         or admission.check_queue(command.count or 1, is_later=True)
@@ -136,7 +150,7 @@ def apply_put(db: sqlite3.Connection, command: PutTrigger, context: Context) -> 
     record = _new(db, command, context) if is_new else editable(db, command.name, command.origin)
     if isinstance(record, Rejected):
         return record
-    if rejected := refuse_work(db, record.origin, command, context.level):
+    if rejected := refuse_work(db, WorkOwner(record.owner, record.origin), command, context.level):
         return rejected
     if command.if_revision not in {None, record.revision}:
         why = "was changed meanwhile; retry" if command.if_revision else "exists; use `trigger add --replace`"

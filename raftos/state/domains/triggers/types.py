@@ -14,6 +14,7 @@ from raftos.errors import InvalidInput
 from raftos.levels import TEAMS_SINCE, TRIGGERS_SINCE
 from raftos.state.command import Answers, Command, Event, Query, described
 from raftos.state.domains.access import OriginField
+from raftos.state.domains.access.team_types import TeamField, check_team_field
 from raftos.state.domains.services import Owner, check_label
 from raftos.state.domains.tasks import MAX_TEXT_BYTES, Spec, Submit, Submitted
 from raftos.state.limits import check_number, check_text
@@ -86,9 +87,11 @@ class PutTrigger(TriggerCommand, frozen=True, tag="triggers.put"):
     if_revision: Annotated[int | None, described("The expected revision; 0 for a new trigger.")] = None
     owner: Owner = ""
     origin: OriginField = msgspec.UNSET
+    team: TeamField = msgspec.UNSET
 
     def validate(self) -> None:
         super().validate()
+        check_team_field(self.team)
         self.source.validate()
         check_number("if_revision", self.if_revision or 0, 0)
         Submit(self.spec, self.count, priority=self.priority).validate()

@@ -94,7 +94,7 @@ def set_prices(db: sqlite3.Connection, command: SetPrices, _context: Context) ->
 
 def set_budget(db: sqlite3.Connection, command: SetBudget, context: Context) -> Ok:
     """Set or remove a principal's budget, after charging its use so far to the previous one."""
-    principal = principals.qualified(command.principal)
+    principal = principals.qualified(db, command.principal)
     before = db.execute("SELECT account FROM budgets WHERE principal = ?", (principal,)).fetchone()
     if command.account is None:
         if before is None:

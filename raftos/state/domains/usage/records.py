@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import msgspec
 
@@ -47,11 +47,14 @@ def budgets_of(db: sqlite3.Connection, principal: str | None = None) -> Budgets:
     return Budgets(items, prices_of(db))
 
 
-def report(db: sqlite3.Connection, query: GetUsage, principal: str | None = None) -> UsageReport:
-    """The usage of all principals, or of one."""
+def report(
+    db: sqlite3.Connection, query: GetUsage, principals: Sequence[str | None] = (None,)
+) -> UsageReport:
+    """The usage of these principals. None stands for all."""
     totals: defaultdict[tuple[str, str], Totals] = defaultdict(Totals)
-    for key, added in _parts(db, query, principal):
-        totals[key] = totals[key].plus(added)
+    for principal in principals:
+        for key, added in _parts(db, query, principal):
+            totals[key] = totals[key].plus(added)
     return UsageReport([_row(*key, total) for key, total in sorted(totals.items())])
 
 

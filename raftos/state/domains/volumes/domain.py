@@ -58,6 +58,10 @@ def belongs_to(db: sqlite3.Connection, volume: Volume, origin: Origin) -> bool:
     return (volume.principal, volume.principal_number) == (origin.principal, number)
 
 
+def origin_of(volume: Volume) -> Origin:
+    return Origin(volume.principal, number=volume.principal_number)
+
+
 def _namesakes(db: sqlite3.Connection, name: str) -> list[Volume]:
     """Return the volumes of all owners with this name, stored as `NAME` or `NAME.NUMBER`."""
     query = "SELECT * FROM volumes WHERE name = ?1 OR name BETWEEN ?1 || '.' AND ?1 || '/' ORDER BY 1"
@@ -66,12 +70,13 @@ def _namesakes(db: sqlite3.Connection, name: str) -> list[Volume]:
 
 def _refuse_ambiguous(db: sqlite3.Connection, name: str, origin: Origin) -> Rejected | None:
     """Reject a name that several of an owner's volumes have, as after a change of owner."""
-    own = [
-        f"{name}.0" if each.name == name else each.name
-        for each in _namesakes(db, name)
-        if belongs_to(db, each, origin)
-    ]
-    return Rejected("conflict", f"the volume {name} could be {' or '.join(own)}") if len(own) > 1 else None
+    own = [each for each in _namesakes(db, name) if belongs_to(db, each, origin)]
+    return _ambiguous(name, own) if len(own) > 1 else None
+
+
+def _ambiguous(name: str, found: list[Volume]) -> Rejected:
+    exact_names = [f"{name}.0" if each.name == name else each.name for each in found]
+    return Rejected("conflict", f"the volume {name} could be {' or '.join(exact_names)}")
 
 
 def resolve(db: sqlite3.Connection, name: str, origin: Origin, service: str = "") -> Volume | None:
@@ -84,8 +89,20 @@ def resolve(db: sqlite3.Connection, name: str, origin: Origin, service: str = ""
 
 
 def editable(db: sqlite3.Connection, name: str, caller: Origin) -> Volume | Rejected:
-    """The volume that its owner or an admin names in a command. `NAME.0` is the one stored as `NAME`."""
+    """The volume that its owner, a member of its team or an admin names in a command.
+
+    `NAME.0` is the one stored as `NAME`. A bare name means the caller's own volume before a team's.
+    """
     own = resolve(db, name, caller)
+    if own is None:
+        of_teams = [
+            each
+            for each in _namesakes(db, name)
+            if principals.controls(db, caller.principal, origin_of(each))
+        ]
+        if len(of_teams) > 1:
+            return _ambiguous(name, of_teams)
+        own = next(iter(of_teams), None)
     exact = find(db, name.removesuffix(".0"))
     is_admin = principals.role_of(db, caller) == "admin"
     if (volume := own or exact) is None:
@@ -94,7 +111,7 @@ def editable(db: sqlite3.Connection, name: str, caller: Origin) -> Volume | Reje
         return Rejected(
             "conflict", f"write {volume.name} for your volume, or {name}.0 for that of {exact.owner!r}"
         )
-    if not is_admin and not belongs_to(db, volume, caller):
+    if not is_admin and not principals.controls(db, caller.principal, origin_of(volume)):
         return Rejected("denied", f"the volume {volume.name} belongs to another owner; this needs an admin")
     return _refuse_ambiguous(db, name, caller) or volume
 

@@ -1,0 +1,57 @@
+"""Words a denial for its caller: the names that it may use instead, and who can add it to a team."""
+
+from __future__ import annotations
+
+import sqlite3
+from shlex import quote
+
+from raftos.rpc.base import Identity
+from raftos.state.domains.access import memberships, team_prefix
+from raftos.state.domains.access.grants import ACTIONS, MissingGrant, as_grant
+
+MAX_NAMED_GRANTS = 6
+"""Enough for a user's own names and two teams'; `whoami --grants` lists all."""
+_MANAGED = ("files:/.jobs/", "kv:.jobs/", "kv:.flows/", "kv:lock/")
+"""Grants for names that clients derive, so that people do not type them."""
+
+
+def explained(db: sqlite3.Connection, who: Identity, denial: MissingGrant) -> str:
+    """Return the message of a denial, with the caller's alternatives and the next step."""
+    if denial.kind in ACTIONS or who.launcher_permissions:
+        return denial.message
+    return "; ".join(filter(None, (denial.cause, _alternatives(who, denial), _remedy(db, who, denial))))
+
+
+def _alternatives(who: Identity, denial: MissingGrant) -> str:
+    prefixes = who.grants.prefixes(denial.mode, denial.kind)
+    grants = [as_grant(f"{denial.kind}:{each}") for each in prefixes]
+    names = [_as_name(each) for each in grants if not each.startswith(_MANAGED)]
+    if not names:
+        return ""
+    more = ", and more (`raftos whoami --grants`)" if len(names) > MAX_NAMED_GRANTS else ""
+    return f"you may {denial.mode} {', '.join(names[:MAX_NAMED_GRANTS])}{more}"
+
+
+def _as_name(grant: str) -> str:
+    """Return a grant's pattern as people would write a name: with `...` if it is a prefix."""
+    kind, _, pattern = grant.partition(":")
+    is_whole = kind == "files" or pattern.endswith("$") or (kind == "chat" and not pattern.endswith("*"))
+    return pattern.removesuffix("$") if is_whole else f"{pattern.removesuffix('*')}..."
+
+
+def _remedy(db: sqlite3.Connection, who: Identity, denial: MissingGrant) -> str:
+    team = _team_by_name(denial)
+    if not memberships.exists(db, team):
+        return "ask an admin for a team of that name, or to add the grant to your policy"
+    managers = " or ".join([*memberships.owners_of(db, team), "an admin"])
+    if who.principal.startswith("user:"):
+        return f"{managers} can run `raftos team add {team} {quote(who.name)}`"
+    return f"{managers} can run `raftos token create --role user --team {team}`"
+
+
+def _team_by_name(denial: MissingGrant) -> str:
+    """Return the name of the team that would own the denied resource."""
+    if denial.kind in {"chat", "service", "trigger"}:
+        return team_prefix(denial.name)
+    parts = denial.name.removeprefix("/").split("/")
+    return parts[1] if len(parts) > 1 and parts[0] in {"lock", ".jobs", ".flows"} else parts[0]

@@ -1,0 +1,51 @@
+"""Policy checks for teams that need other domains than `access`."""
+
+from __future__ import annotations
+
+import sqlite3
+from functools import partial
+from typing import Literal
+
+from raftos.errors import Conflict
+from raftos.member.handlers import handover
+from raftos.member.handlers.dependents import owned
+from raftos.member.policy.rules import OwnRequests
+from raftos.rpc.base import Identity
+from raftos.rpc.users import Belonging
+from raftos.state.domains.access import ListTeams, RemoveTeam, Teams, memberships, principals, teams
+from raftos.state.domains.services import ChownService
+from raftos.state.domains.triggers import ChownTrigger
+
+
+def list_own(db: sqlite3.Connection, who: Identity, query: ListTeams) -> Teams:
+    return teams.list_teams(db, query, None if who.role == "admin" else who.principal)
+
+
+async def check_removal(member: OwnRequests, _who: Identity, command: RemoveTeam, deadline: float) -> None:
+    """Raise Conflict while a team owns a service or trigger, which a transfer can give it under any name."""
+    principal = f"team:{command.name}"
+
+    def work(db: sqlite3.Connection) -> list[str]:
+        return [
+            f"the {kind} {name}"
+            for kind, name, origin in owned(db, principal)
+            if kind in {"service", "trigger"} and principals.belongs_to(db, origin, principal)
+        ]
+
+    if left := await member.read_own(work, deadline):
+        raise Conflict(f"the team {command.name} still has {left[0]}; remove or transfer its work first")
+
+
+async def check_transfer(
+    member: OwnRequests, _who: Identity, command: ChownService | ChownTrigger, deadline: float
+) -> None:
+    """Raise Conflict, with the remedies, if a team could not run or manage the work that it is given."""
+    kind: Literal["service", "trigger"] = "service" if isinstance(command, ChownService) else "trigger"
+    item = Belonging(kind, command.name)
+    if obstacles := await member.read_own(partial(_obstacles, item, command.principal), deadline):
+        raise Conflict(f"nothing was transferred to {command.principal}. {' '.join(obstacles)}")
+
+
+def _obstacles(item: Belonging, given: str, db: sqlite3.Connection) -> list[str]:
+    team = memberships.team_named_by(principals.qualified(db, given))
+    return handover.obstacles_for_team(db, item, team) if team and memberships.exists(db, team) else []
