@@ -34,7 +34,9 @@ LONG = Usage(wall_ms=60_000)
 
 @asynccontextmanager
 async def users(admin: AsyncClient, count: int) -> AsyncIterator[list[AsyncClient]]:
-    tokens = [await admin.access.create_token("user", name=f"user-{n}") for n in range(count)]
+    tokens = [
+        await admin.access.create_token("user", name=f"user-{n}", policies=["personal"]) for n in range(count)
+    ]
     endpoints = resolve(None, None, None).endpoints
     async with AsyncExitStack() as stack:
         yield [

@@ -118,7 +118,7 @@ async def set_prices(stage: Stage) -> None:
 
 
 async def add_budget(stage: Stage, number: int) -> None:
-    token = await stage.admin.access.create_token("user", name=f"payer-{number}")
+    token = await stage.admin.access.create_token("user", name=f"payer-{number}", policies=["unrestricted"])
     await stage.admin.ledger.open(f"payer-{number}", floor=-(number % 5) * 1_000)
     await stage.admin.usage.set_budget(f"token:{token.id}", f"payer-{number}")
 
@@ -155,7 +155,9 @@ KINDS = {
     ),
     "tokens": Kind(
         10_000,
-        lambda s, n: s.admin.access.create_token("user", name=name(n), ttl_s=maybe_lifetime_s(s)),
+        lambda s, n: s.admin.access.create_token(
+            "user", name=name(n), policies=["personal"], ttl_s=maybe_lifetime_s(s)
+        ),
         lambda s: s.admin.access.tokens(),
         "access.tokens",
     ),

@@ -218,7 +218,7 @@ def main() -> None:
             print(line(git_status(client, folder, 2_000 if sizes.quick else FILES)), flush=True)
             if sizes.quick:
                 return
-            token = client.access.create_token("viewer").token
+            token = client.access.create_token("viewer", policies=["unrestricted"]).token
             count = partial(requests, [each.endpoint for each in cluster.nodes()], token, folder)
             for measure in (
                 lambda: [appended(client, folder), *count("ours"), *count("cache-missing")],

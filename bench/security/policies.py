@@ -68,7 +68,8 @@ async def measure(leader: str, follower: str, token: str, rounds: int, seconds: 
     async with AsyncClient([leader], token=token) as admin:
         await admin.access.set_policy("teams", write=GRANTS)
         tokens = [
-            (await admin.access.create_token("user", policies=each)).token for each in (["teams"], None)
+            (await admin.access.create_token("user", policies=each)).token
+            for each in (["teams"], ["unrestricted"])
         ]
         async with (
             AsyncClient([leader], token=tokens[0]) as restricted,

@@ -36,7 +36,7 @@ async def rejected_at(step: Callable[[], Awaitable[object]]) -> float:
 
 async def delays_ms(admin: AsyncClient, follower: str, pause_s: float, *, rotates: bool) -> list[float]:
     """The delays until a request is rejected, and until an idle stream ends."""
-    made = await admin.access.create_token("viewer")
+    made = await admin.access.create_token("viewer", policies=["unrestricted"])
     async with (
         asyncio.timeout(10),
         AsyncClient([follower], token=made.token) as client,

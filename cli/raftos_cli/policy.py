@@ -135,9 +135,10 @@ def update(
 @click.argument("principal", type=Text())
 @pass_invocation
 def attach(run: Invocation, name: str, principal: str) -> None:
-    """Attach the policy NAME to a user or token.
+    """Attach the policy NAME to a user, token or team.
 
-    PRINCIPAL is `user:NAME` or `token:ID`. The default policy then no longer applies to it.
+    PRINCIPAL is `user:NAME`, `token:ID` or `team:NAME`. The default policy then no longer applies to it.
+    A team's members get the policy's grants, and its work also the limits.
     """
     with run.client() as client:
         before = client.access.policies()
@@ -145,10 +146,11 @@ def attach(run: Invocation, name: str, principal: str) -> None:
             attached = client.access.attach_policy(name, principal)
     run.output.data(attached, lambda: None)
     run.output.say(f"Policies of {principal}: {', '.join(attached.policies)}.")
-    if principal in before.with_default and before.default not in attached.policies:
+    former = "unrestricted" if principal in before.unconfirmed else before.default
+    if principal in before.with_default and former not in attached.policies:
         run.output.warn(
-            f"The default policy {before.default} no longer applies to {principal}. To keep it, run "
-            f"`raftos policy attach {before.default} {principal}`."
+            f"The default policy {former} no longer applies to {principal}. To keep it, run "
+            f"`raftos policy attach {former} {principal}`."
         )
     if attached.role == "operator":
         run.output.warn(OPERATOR_NOTE)
@@ -181,7 +183,7 @@ def detach(run: Invocation, name: str, principal: str) -> None:
 def default(run: Invocation, name: str | None) -> None:
     """Show or set the default policy.
 
-    It applies to the users and tokens that never had a policy attached, and starts as `unrestricted`.
+    It applies to the users and tokens that never had a policy attached, and starts as `personal`.
     """
     with run.client() as client, revoking(run, client, applies=name is not None):
         current = (
@@ -216,6 +218,11 @@ def ls(run: Invocation) -> None:
         for each in listed.items
     ]
     run.output.data(listed, lambda: print_table(columns, rows))
+    if listed.unconfirmed:
+        run.output.warn(
+            f"These still have the former default, unrestricted: {', '.join(listed.unconfirmed)}. "
+            "Attach a policy to each."
+        )
 
 
 @policy.command("rm", examples="raftos policy rm team-a")

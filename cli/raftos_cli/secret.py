@@ -189,8 +189,8 @@ def drop_links(run: Invocation, *, yes: bool) -> None:
 def secret_scope(run: Invocation, scope: str | None) -> None:
     """Show or set which secrets JWTs and task credentials can use.
 
-    With `all`, the default, they have their owner's secret grants. With `named`, they only read the secrets
-    that were named with --secret.
+    With `named`, the default, they only read the secrets that were named with --secret. With `all`, they have
+    their owner's secret grants.
     """
     with run.client() as client, revoking(run, client, applies=scope == "named"):
         if scope is not None:

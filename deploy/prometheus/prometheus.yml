@@ -1,6 +1,6 @@
 # Scrapes one cluster. Create two files beside this one:
 #
-#   raftos token create --role viewer --name prometheus > token
+#   raftos token create --role viewer --name prometheus --policy monitor > token
 #   raftos token ca > ca.pem
 #
 # Use one job for each cluster, with a name that starts with raftos.

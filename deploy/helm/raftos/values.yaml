@@ -170,7 +170,7 @@ dns:
 gateway:
   enabled: false
   replicas: 2
-  # `user` to reach services that have mutual TLS.
+  # `user` to reach services that have mutual TLS, which gives its token the policy `unrestricted`.
   role: viewer
   service: {}
 

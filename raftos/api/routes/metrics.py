@@ -20,6 +20,7 @@ from prometheus_client.core import (
     SummaryMetricFamily,
 )
 from prometheus_client.registry import Collector
+from prometheus_client.samples import Sample
 
 from raftos.api.http.connection import Request
 from raftos.api.http.responses import Response
@@ -38,6 +39,10 @@ from raftos.state.tally import UNLIMITED
 
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
 SLICE_SAMPLES = 500
+FAILURE_METRICS = frozenset({"raftos_service_down", "raftos_trigger_failed"})
+"""Alerts rely on these, so a missing grant must not silence them."""
+HIDDEN_NAME = "(needs the policy monitor)"
+"""No service or trigger can have this name, and an alert shows it."""
 TEXT_FORMAT = "text/plain; version=0.0.4; charset=utf-8"
 
 
@@ -45,6 +50,18 @@ def _may_read(grants: Grants, labels: dict[str, str]) -> bool:
     if "service_name" in labels:
         return grants.allows("read", "service", labels["service_name"])
     return "trigger" not in labels or grants.allows("read", "trigger", labels["trigger"])
+
+
+def _visible(grants: Grants, family: Metric) -> list[Sample]:
+    """Return the samples that a restricted caller may read, and one that stands for the hidden failures."""
+    visible = []
+    hidden_failure = None
+    for sample in family.samples:
+        if _may_read(grants, sample.labels):
+            visible.append(sample)
+        elif family.name in FAILURE_METRICS and sample.value:
+            hidden_failure = sample._replace(labels=dict.fromkeys(sample.labels, HIDDEN_NAME))
+    return [*visible, hidden_failure] if hidden_failure else visible
 
 
 class Metrics(Collector):
@@ -69,7 +86,7 @@ class Metrics(Collector):
         for family in self._registry.collect():
             samples = family.samples
             if grants.restricted:
-                samples = [each for each in samples if _may_read(grants, each.labels)]
+                samples = _visible(grants, family)
             for at in range(0, len(samples) or 1, SLICE_SAMPLES):  # Formatting takes most of the time.
                 family.samples = samples[at : at + SLICE_SAMPLES]
                 text = generate_latest(SimpleNamespace(collect=[family].copy))

@@ -24,7 +24,7 @@ SET_UP = [each.text for each in blocks(ROOT / "docs/howto/team.md", "sh")][1]
 class TeamHosts:
     def __init__(self, folder):
         self.folder, self.ports, self._daemons = folder, {}, {}
-        self.variables = {"RAFTOS_TASK_PRIVATE_TMP": "true"}
+        self.variables = {}
 
     def environment(self, who):
         clean = {key: value for key, value in os.environ.items() if not key.startswith("RAFTOS_")}

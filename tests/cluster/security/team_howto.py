@@ -16,7 +16,7 @@ from tests.ports import free_port
 from tests.waiting import wait_until
 from tools.markdown import ROOT, blocks
 
-INIT, SET_UP, WORK, *_, SHARE, LEAVE = (each.text for each in blocks(ROOT / "docs/howto/team.md", "sh"))
+INIT, SET_UP, WORK, SHARE, LEAVE = (each.text for each in blocks(ROOT / "docs/howto/team.md", "sh"))
 SMALL = {"cpu": 10}
 TRAIN = 'import os\nprint("trained")\nopen(os.environ["RAFTOS_OUTPUT"] + "/model", "w").write("weights")\n'
 

@@ -169,12 +169,12 @@ def test_alarm_names_a_node_with_a_shared_uid(team, tmp_path):
 
 def test_sharing_and_leaving(team):
     for line in SHARE.splitlines():
-        team.admin.ok(line)
-    team.ann.ok("raftos fs put notes.txt /shared/notes.txt")
-    assert "default policy personal no longer" in team.admin.run("raftos policy attach lab user:bob").stderr
-    team.admin.ok("raftos policy attach personal user:bob")
+        team.ann.ok(line)
+    assert team.bob.ok("raftos fs cat /lab/notes.txt") == "notes"
+    leave_team, remove, transfer = LEAVE.splitlines()
+    assert "bob could have copied the token lab--ci" in team.ann.run(leave_team).stderr
+    assert team.bob.run("raftos fs cat /lab/notes.txt").returncode == DENIED
     assert "are revoked" in team.admin.run("raftos user put ann --role user", "third\n").stderr
-    remove, transfer = LEAVE.splitlines()
     listed = team.admin.run(remove).stderr
     assert all(
         each in listed for each in ("service ann--db", "volume data", "secret:ann/", "files:/home/ann")

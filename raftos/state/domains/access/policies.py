@@ -40,6 +40,7 @@ from raftos.state.domains.access.policy_types import (
     PERSONAL,
     PERSONAL_ROOMS,
     POLICIES,
+    PROGRAM_POLICIES,
     UNRESTRICTED,
     AccessPolicies,
     AccessPolicy,
@@ -132,7 +133,9 @@ def uses_name(db: sqlite3.Connection, principal: str) -> bool:
 def all_names(db: sqlite3.Connection) -> list[str]:
     """Return the sorted names of all policies, including the built-in ones."""
     stored = {name for (name,) in db.execute("SELECT name FROM policies")}
-    return sorted(stored | {name for name in (UNRESTRICTED, PERSONAL) if _policy(db, name)})
+    return sorted(
+        stored | {name for name in (UNRESTRICTED, PERSONAL, *PROGRAM_POLICIES) if _policy(db, name)}
+    )
 
 
 def name_prefixes(
@@ -238,6 +241,8 @@ def _policy(db: sqlite3.Connection, name: str, user: str = "") -> AccessPolicy |
     if stored is None and name == PERSONAL and level >= TEAMS_SINCE:
         withheld = PERSONAL_ROOMS if user_names.has_withheld_rooms(db, user) else ()
         return AccessPolicy(name, write=_without(personal_grants(user, level), withheld))
+    if stored is None and name in PROGRAM_POLICIES and level >= PRIVATE_SINCE:
+        return AccessPolicy(name, read=PROGRAM_POLICIES[name])
     if stored is None:
         return None
     unsafe = _without(personal_grants("", level), personal_grants(user, level)) if stored.is_built_in else ()

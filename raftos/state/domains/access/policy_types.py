@@ -42,6 +42,11 @@ PERSONAL_GRANTS = (
 """The write grants of the built-in policy `personal`. A stored policy of that name replaces it."""
 PERSONAL_ROOMS = ("chat:{user}", "chat:{user}--*")
 """What `personal` also grants from `PRIVATE_SINCE` on."""
+PROGRAM_POLICIES = {"gateway": ("service:", "secret:tls/"), "monitor": ("service:", "trigger:")}
+"""The read grants of the built-in policies for the HTTP gateway and for Prometheus, from `PRIVATE_SINCE` on.
+
+A stored policy of such a name replaces it.
+"""
 _NAME = re.compile("[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 PolicyName = Annotated[str, described("The policy's name.", minLength=1, maxLength=64, examples=["team-a"])]

@@ -40,10 +40,10 @@ MAX_TEAM_TOKENS = 100
 MAX_FIRST_OWNERS = 16
 """Bounds the rows of one command; `team add` adds more."""
 RESERVED_NAMES = frozenset(
-    {"home", "lock", "raftos", "cluster", "anonymous", "etcd", "invitation"}
+    {"home", "lock", "tls", "raftos", "cluster", "anonymous", "etcd", "invitation"}
     | {"viewer", "user", "operator", "admin", "member", "agent"}
 )
-"""Prefixes that hold every user's names, and names under which raftos itself or an unnamed token acts."""
+"""Prefixes that others can read or write, and names under which raftos itself or an unnamed token acts."""
 _TEAM_NAME = re.compile("(?!.*--)[a-z0-9][a-z0-9-]{1,61}[a-z0-9]")
 """Valid as the name of a bucket and of a service. `--` ends a team's name inside another name."""
 
