@@ -101,7 +101,7 @@ def _has_owners_certificate(endpoint: str, authority: str) -> bool:
     examples="""
         raftos token create --role user --name shop --policy shop
         raftos token create --role user --name backup --team lab --s3
-        raftos token create --role user --name kubernetes --policy kubernetes --certificate pki
+        raftos token create --role user --policy kubernetes --certificate pki
         raftos token create --personal --role viewer --name laptop
         raftos token create --role member --ttl 10m --uses 2
     """,

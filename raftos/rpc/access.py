@@ -19,7 +19,7 @@ from raftos.common.redaction import Confidential
 from raftos.errors import Conflict, Denied, LimitReached, NoQuorum, OutcomeUnknown, Unauthorized
 from raftos.rpc.base import Verb
 from raftos.state.command import described
-from raftos.state.domains.access import Membership, Role
+from raftos.state.domains.access import Role, TeamMembership
 
 MAX_PASSWORD_LENGTH = 1_024
 LOGIN_TTL_MS = 30 * 24 * 3600 * 1000
@@ -142,7 +142,7 @@ class Myself(msgspec.Struct, frozen=True):
     expires_ms: int | None
     personal: Annotated[bool, described("Whether the caller is a user, and not a shared token.")] = False
     cluster_id: Annotated[str, described("Tells apart clusters with the same name.")] = ""
-    teams: list[Membership] = []
+    teams: list[TeamMembership] = []
     works_as: Annotated[str, described("For a team's token or task: the team, which owns all its work.")] = ""
 
 

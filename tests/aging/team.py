@@ -73,7 +73,7 @@ class Team:
         stack.callback(lambda: self.stop_agent("resident", self.resident))
         stack.callback(lambda: self.visitor and self.stop_agent(*self.visitor))
         for user in USERS:
-            self.admin.access.put_user(user, "user", password=PASSWORD)
+            self.admin.access.put_user(user, "user", password=PASSWORD, policies=["unrestricted"])
         with self.client(self.new_token("user", "deploy", DEPLOY_DAYS)) as deploy:
             deploy.triggers.add("report", ["true"], cron="0 3 * * *", cpu=0.1)
         self.admin.triggers.add("nightly", ["true"], cron="0 4 * * *", cpu=0.1)
@@ -83,7 +83,8 @@ class Team:
         assert done.returncode == 0, (self.day, words, done.stderr.decode())
 
     def new_token(self, role, name, days):
-        return self.admin.access.create_token(role, name=name, ttl_s=days * DAY_S).token
+        policies = ["unrestricted"] if role in {"viewer", "user"} else None
+        return self.admin.access.create_token(role, name=name, ttl_s=days * DAY_S, policies=policies).token
 
     def client(self, token):
         return Client(self.endpoints, token=token, timeout_s=30)

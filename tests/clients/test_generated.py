@@ -62,7 +62,7 @@ def cluster(tmp_path_factory):
                 made.of(member).heal()
             made.start()
             with made.client() as client:
-                client.access.put_user("ada", "user", password=PASSWORD)
+                client.access.put_user("ada", "user", password=PASSWORD, policies=["unrestricted"])
             yield made
 
 

@@ -35,11 +35,27 @@ def like(expected, found):
     return found
 
 
+def assert_policies(expected, found):
+    """Stored policies stay. Built-in ones grow, and those with the former default keep it."""
+    policies = {each["name"]: each for each in found["items"]}
+    for policy in expected["items"]:
+        if policy["name"] == "personal":
+            assert set(policy["write"]) <= set(policies["personal"]["write"])
+        else:
+            assert like(policy, policies[policy["name"]]) == policy
+    if expected["default"] == "unrestricted":
+        assert set(expected.get("with_default", ())) <= set(found["unconfirmed"])
+    else:
+        assert found["default"] == expected["default"]
+
+
 def assert_contents(commit, api, *, with_files=True):
     for query, expected in json.loads((RECORDS / commit / "expected.json").read_text()).items():
         if query.startswith("files/policy"):
             expected["level"] = LEVEL  # It reports the enabled level, which the upgrade has raised.
-        if with_files or "files/content" not in query:
+        if query == "access/policies":
+            assert_policies(expected, api.query(query))
+        elif with_files or "files/content" not in query:
             assert like(expected, api.query(query)) == expected, query
 
 

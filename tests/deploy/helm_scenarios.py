@@ -68,7 +68,8 @@ EXAMPLES = {
     ),
     "clients#Windows": Example(
         "visitor",
-        "token=$(raftos token create --role user --name visitor); export RAFTOS_HOME=$HOME/visitor",
+        "token=$(raftos token create --role user --policy unrestricted --name visitor); "
+        "export RAFTOS_HOME=$HOME/visitor",
         "raftos whoami",
         (("python -m pip install .", ""), ("HOST", "127.0.0.1"), ("TOKEN", "$token")),
     ),

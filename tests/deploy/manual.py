@@ -105,7 +105,9 @@ def follow(cluster: Kubernetes, text: str | None, more: str = "", *, stdin: str 
 @contextmanager
 def writing(cluster: Kubernetes, *options: str) -> Iterator[Writers]:
     """A load generator in its own pod. It must see no error, and lose no acknowledged write."""
-    token = follow(cluster, None, "raftos token create --role user --name writers").strip()
+    token = follow(
+        cluster, None, "raftos token create --role user --policy unrestricted --name writers"
+    ).strip()
     cluster.run(f"kubectl run writers --image={VERSIONS[0]} --command -- sleep infinity")
     cluster.run("kubectl wait --for=condition=Ready pod/writers --timeout=60s")
     access = ("env", "RAFTOS_ENDPOINTS=https://raftos:4001", f"RAFTOS_TOKEN={token}")

@@ -272,7 +272,9 @@ def check_mount(client, _unit):
     """Follow the mount's how-to. A task writes there, also after the mount was killed."""
     client.files.mkdir("/team")
     (CONFIG / "mount-team").write_text("RAFTOS_ENDPOINTS=https://vm:4001\nOPTIONS=--timeout 60s\n")
-    (CONFIG / "mount-team-token").write_text(client.access.create_token("user").token)
+    (CONFIG / "mount-team-token").write_text(
+        client.access.create_token("user", policies=["unrestricted"]).token
+    )
     (CONFIG / "mount-team-token").chmod(0o600)
     run("systemctl", "start", "raftos-mount@team")
     Path("/mnt/team").chmod(0o1777)

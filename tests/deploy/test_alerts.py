@@ -242,7 +242,7 @@ def watched(tmp_path, monkeypatch):
         cluster.start()
         shell = Growing(cluster)
         (tmp_path / "token").write_text(
-            shell.ok("token", "create", "--role", "viewer", "--name", "prometheus")
+            shell.ok("token", "create", "--role", "viewer", "--policy", "monitor", "--name", "prometheus")
         )
         (tmp_path / "ca.pem").write_text(shell.ok("token", "ca"))
         try:

@@ -93,7 +93,9 @@ def test_rollout_with_dns_cached_for_90_s(cluster):
     cluster.start_dns(cache_s=90)
     try:
         with writing(cluster):
-            token = follow(cluster, None, "raftos token create --role user --name probe").strip()
+            token = follow(
+                cluster, None, "raftos token create --role user --policy unrestricted --name probe"
+            ).strip()
             access = f"env RAFTOS_ENDPOINTS=https://raftos:4001 RAFTOS_TOKEN={token}"
             cluster.run(f"kubectl exec writers -- {access} sh -c '({probe}) >/dev/null 2>&1 &'")
             cluster.run("kubectl rollout restart statefulset raftos")

@@ -136,7 +136,9 @@ def test_rollback_ends_a_stuck_rollout(cluster: Kubernetes) -> None:
 
 
 def test_forced_scale_down_serves_stale_reads_until_it_is_rolled_back(cluster: Kubernetes) -> None:
-    token = follow(cluster, None, "raftos token create --role user --name reader").strip()
+    token = follow(
+        cluster, None, "raftos token create --role user --policy unrestricted --name reader"
+    ).strip()
     with down(cluster, "raftos-0"):
         error = rejected(cluster, f"{UPGRADE} --set replicas=1")
     assert "raftos-2 is still a member" in error

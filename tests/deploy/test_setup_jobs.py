@@ -148,7 +148,7 @@ def test_deleted_secret_gets_the_newest_token_of_the_application(job, admin, cap
     admin.access.create_token("user", name="shop", policies=["shop"], ttl_s=3600)
     admin.access.create_token("operator", name="shop", policies=["shop"])
     admin.access.create_token("user", name="other", policies=["shop"])
-    admin.access.create_token("user", name="shop")
+    admin.access.create_token("user", policies=["unrestricted"], name="shop")
     job.secrets.clear()
     job.declare(shop="kv: ledger:")
     assert job.owner("shop") == newest.id

@@ -279,7 +279,14 @@ def main() -> int:
             cluster.start()
             cluster.settle()
             assert not cluster.cli(
-                "user", "put", "patroni", "--role", "user", stdin=f"{PASSWORD}\n".encode()
+                "user",
+                "put",
+                "patroni",
+                "--role",
+                "user",
+                "--policy",
+                "unrestricted",
+                stdin=f"{PASSWORD}\n".encode(),
             ).exit_code
             run(cluster, folder / "nodes", connection, steps)
     for what in steps.failed:

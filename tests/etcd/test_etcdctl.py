@@ -163,12 +163,22 @@ def test_certificate_is_not_a_members(cluster, etcdctl, tmp_path):
     assert subprocess.run(verify, capture_output=True, check=False).returncode != 0
     assert (folder / "key.pem").stat().st_mode & 0o077 == 0
     tokens = raftos(cluster, "token", "ls", "-o", "name")
-    assert cluster.cli("token", "create", "--role", "user", "--certificate", str(folder)).exit_code != 0
+    assert cluster.cli("token", "create", "--role", "admin", "--certificate", str(folder)).exit_code != 0
     assert raftos(cluster, "token", "ls", "-o", "name") == tokens
 
 
 def test_password_logins_share_one_token(cluster, etcdctl, tmp_path):
-    raftos(cluster, "user", "put", "ann", "--role", "viewer", stdin=b"a-long-password\n")
+    raftos(
+        cluster,
+        "user",
+        "put",
+        "ann",
+        "--role",
+        "viewer",
+        "--policy",
+        "unrestricted",
+        stdin=b"a-long-password\n",
+    )
     plain = Etcdctl(",".join(map(url, cluster.members)))
     plain.command.append(f"--cacert={tmp_path}/pki/ca.pem")
     assert "user name is empty" in plain.error("get", "a")

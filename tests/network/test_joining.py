@@ -127,7 +127,12 @@ def test_three_hosts_form_a_cluster_with_the_printed_join_command(tmp_path: Path
         wait_until("all three are alive", lambda: a.run("status").stdout.count(" alive ") == 3, 60)
         b.ok("kv", "put", KEY, VALUE)
 
-        d.ok("login", switch.address("c"), "--token", a.ok("token", "create", "--role", "user").strip())
+        d.ok(
+            "login",
+            switch.address("c"),
+            "--token",
+            a.ok("token", "create", "--role", "user", "--policy", "unrestricted").strip(),
+        )
         assert d.ok("kv", "get", KEY) == f"{VALUE}\n"
         assert "user" in d.ok("whoami")
 

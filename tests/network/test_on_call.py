@@ -122,7 +122,9 @@ def site(tmp_path_factory):
                 mounts.enter_context(disks.mounted(site.disk(member), "size=256m"))
             site.start(*cluster.members)
             cluster.settle()
-            token = site.run("token", "create", "--role", "viewer", "--name", "prometheus")
+            token = site.run(
+                "token", "create", "--role", "viewer", "--policy", "monitor", "--name", "prometheus"
+            )
             (folder / "token").write_text(token)
             (folder / "ca.pem").write_text(site.run("token", "ca"))
             targets = [each.endpoint.removeprefix("https://") for each in cluster.members]

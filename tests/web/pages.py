@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -107,6 +108,8 @@ def sign_in(page, token):
 
 
 def new_token(home, options):
+    if re.search("--role (viewer|user)", options) and "--policy" not in options:
+        options += " --policy unrestricted"
     return printed(f"raftos token create {options}", home).splitlines()[0]
 
 

@@ -41,7 +41,7 @@ def cli(line, login=None, code=0):
 
 
 def user(name, endpoints):
-    token = cli(f"token create --role user --name {name}").stdout.strip()
+    token = cli(f"token create --role user --policy unrestricted --name {name}").stdout.strip()
     return {"RAFTOS_TOKEN": token, "RAFTOS_ENDPOINTS": ",".join(endpoints)}
 
 

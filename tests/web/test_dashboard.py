@@ -224,7 +224,7 @@ def test_ten_tabs_stay_usable(page: Page) -> None:
 
 def test_viewer_sees_no_write_buttons(used: Path) -> None:
     """The viewer's token is entered in the sign-in form."""
-    token = printed("raftos token create --role viewer", used).splitlines()[0]
+    token = printed("raftos token create --role viewer --policy unrestricted", used).splitlines()[0]
     endpoint = json.loads(printed("raftos dev status -o json", used))["nodes"][0]["endpoint"]
     with browser.page() as page:
         page.goto(endpoint)

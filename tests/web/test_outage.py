@@ -1,5 +1,6 @@
 """Signing in to the dashboard while two of three members are dead, with and without TLS."""
 
+import re
 import socket
 import socketserver
 import subprocess
@@ -84,6 +85,8 @@ def is_tls(home):
 
 
 def create_token(home, options):
+    if re.search("--role (viewer|user)", options) and "--policy" not in options:
+        options += " --policy unrestricted"
     return printed(f"raftos token create {options}", home).splitlines()[0]
 
 

@@ -176,7 +176,7 @@ def test_offered_commands_survive_the_shell(page, home):
 def test_phone_has_legend_menu_dates_and_sign_out(page, home):
     page.set_viewport_size({"width": 360, "height": 740})
     assert page.locator(".legend").evaluate("legend => parseFloat(getComputedStyle(legend).fontSize)") >= 10
-    printed("raftos token create --role viewer --ttl 1h", home)
+    printed("raftos token create --role viewer --policy unrestricted --ttl 1h", home)
     page.get_by_role("button", name="Menu").click()
     page.get_by_role("link", name="Tokens").click()
     expect(page.get_by_role("row", name="viewer-")).to_contain_text(re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d"))

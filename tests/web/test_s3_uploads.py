@@ -74,7 +74,7 @@ def test_page_uploads_by_presigned_put_and_by_form(home, site, tmp_path, version
         )
         assert page.evaluate(PUT, url) == [200, s3.head_object(Bucket=bucket, Key="put")["ETag"]]
 
-        token = loads(printed("raftos token create --role user -o json", home))["token"]
+        token = loads(printed("raftos token create --role user --policy unrestricted -o json", home))["token"]
         bearer = {"Authorization": f"Bearer {token}"}
         for path in ("/", "/docs", "/v1/status"):
             assert page.evaluate(GET, [s3.meta.endpoint_url + path, bearer]) == "blocked"

@@ -164,7 +164,9 @@ def test_times_are_right_after_a_full_stop(page, home):
     def check(expected_ms, found_ms):
         assert found_ms == pytest.approx(time.time() * 1000 + expected_ms, abs=15_000)
 
-    made = json.loads(printed("raftos token create --role viewer --ttl 2m -o json", home))
+    made = json.loads(
+        printed("raftos token create --role viewer --policy unrestricted --ttl 2m -o json", home)
+    )
     check(120_000, made["expires_ms"])
     check(120_000, json.loads(printed(f"raftos token show {made['id']} -o json", home))["expires_ms"])
     check(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from functools import partial
-from typing import Literal
+from typing import Any
 
 from raftos.errors import Conflict
 from raftos.member.handlers import handover
@@ -13,8 +13,6 @@ from raftos.member.policy.rules import OwnRequests
 from raftos.rpc.base import Identity
 from raftos.rpc.users import Belonging
 from raftos.state.domains.access import ListTeams, RemoveTeam, Teams, memberships, principals, teams
-from raftos.state.domains.services import ChownService
-from raftos.state.domains.triggers import ChownTrigger
 
 
 def list_own(db: sqlite3.Connection, who: Identity, query: ListTeams) -> Teams:
@@ -37,10 +35,9 @@ async def check_removal(member: OwnRequests, _who: Identity, command: RemoveTeam
 
 
 async def check_transfer(
-    member: OwnRequests, _who: Identity, command: ChownService | ChownTrigger, deadline: float
+    kind: str, member: OwnRequests, _who: Identity, command: Any, deadline: float
 ) -> None:
     """Raise Conflict, with the remedies, if a team could not run or manage the work that it is given."""
-    kind: Literal["service", "trigger"] = "service" if isinstance(command, ChownService) else "trigger"
     item = Belonging(kind, command.name)
     if obstacles := await member.read_own(partial(_obstacles, item, command.principal), deadline):
         raise Conflict(f"nothing was transferred to {command.principal}. {' '.join(obstacles)}")

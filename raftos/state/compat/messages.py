@@ -21,6 +21,7 @@ RELEASED = {
         "{grant} must be kv:PREFIX, etcd:PREFIX, files:/PATH, chat:ROOM, secret:PREFIX, "
         "ledger:PREFIX, service:PREFIX, trigger:PREFIX or tasks"
     ),
+    "principal_kind": "the principal {principal} must be user:NAME or token:ID",
     "no_agent": "no machine that runs tasks is called {name}; `raftos node ls` lists them",
     "already_leading": "the leader of term {term} plans already",
     "agent_renamed": "this machine is known as {name}; to rename it, stop it and forget that name",

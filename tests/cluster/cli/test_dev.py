@@ -559,7 +559,9 @@ def test_added_member_runs_tasks_as_the_same_user(terminal: Terminal) -> None:
 
 def test_revocation_names_a_member_that_is_cut_off(terminal: Terminal) -> None:
     terminal.ok("dev", "start", "--detach")
-    token = json.loads(terminal.ok("token", "create", "--role", "user", "-o", "json"))["id"]
+    token = json.loads(
+        terminal.ok("token", "create", "--role", "user", "--policy", "unrestricted", "-o", "json")
+    )["id"]
     terminal.ok("dev", "partition", "n2")
     revoked = terminal.run("token", "revoke", token, "--endpoint", "n1", "--timeout", "30s")
     assert revoked.returncode == 0

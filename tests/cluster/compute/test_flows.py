@@ -163,7 +163,7 @@ def test_altered_run_is_not_retried_or_resumed(node, client, failed, change):
     else:
         record["manifest"] = hashlib.sha256(edited).hexdigest()
         record["steps"] = [{**step, "task": None} for step in record["steps"]]
-        token = node.cli("token", "create", "--role", "user").stdout.strip()
+        token = node.cli("token", "create", "--role", "user", "--policy", "unrestricted").stdout.strip()
         with Client([node.members[0].endpoint], token=token) as other:
             other.files.put(f"/.jobs/admin/staged/{record['manifest']}", edited)
         run = record["manifest"][:16] if change == "author" else run

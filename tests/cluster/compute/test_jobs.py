@@ -170,7 +170,9 @@ def test_user_runs_jobs_and_flows_on_an_isolated_node(tmp_path, monkeypatch, tls
         made.settle()
         [grants] = [each.text for each in blocks(ROOT / "docs/howto/jobs.md", "sh") if "policy" in each.text]
         assert made.cli(*shlex.split(grants.replace("\\\n", ""))[1:]).exit_code == 0
-        token = made.cli("token", "create", "--role", "user", "--name", "ann", *policy).stdout.strip()
+        token = made.cli(
+            "token", "create", "--role", "user", "--policy", "unrestricted", "--name", "ann", *policy
+        ).stdout.strip()
         monkeypatch.setenv("RAFTOS_TOKEN", token)
         ran = made.cli("run", "job.sh", "a", "--input", "a", "--output-dir", "out")
         assert ran.exit_code == 0, ran.stderr

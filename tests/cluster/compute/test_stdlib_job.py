@@ -36,7 +36,7 @@ def test_job_results_survive_the_loss_of_the_cluster(cluster, tmp_path, monkeypa
         if file.is_file()
     }
     shell.ok("fs", "put", "-r", library, "/")
-    token = shell.ok("token", "create", "--role", "viewer").strip()
+    token = shell.ok("token", "create", "--role", "viewer", "--policy", "unrestricted").strip()
     done = cluster.cli(
         *("task", "submit", "--each", "-", "--wait", "--env", f"TOKEN={token}"),
         *("--env", f"URL={cluster.members[0].endpoint}", "--", "sh", "-c", HASH, "sh", "{}"),

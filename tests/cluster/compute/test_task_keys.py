@@ -21,7 +21,10 @@ def test_key_of_another_token_is_named_only_if_its_task_is_visible(tmp_path):
     with running_cluster(tmp_path, 1) as cluster:
         cluster.start()
         with cluster.client() as admin:
-            old, new = (admin.access.create_token("user", name=name).token for name in ("old", "new"))
+            old, new = (
+                admin.access.create_token("user", policies=["unrestricted"], name=name).token
+                for name in ("old", "new")
+            )
             restricted = admin.access.create_token("user", name="ann", policies=["personal"]).token
         assert not stderr_of(old, "k")
         assert "of 'old' also has the key 'k'" in stderr_of(new, "k")

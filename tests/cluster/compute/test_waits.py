@@ -86,7 +86,12 @@ def test_followers_and_lock_waiters_report_an_outage_and_continue(cluster, tmp_p
         def write(word):
             client.kv.put(word, b"")
             client.chat.send("room", word)
-            assert cluster.cli("token", "create", "--role", "viewer", "--name", word).exit_code == 0
+            assert (
+                cluster.cli(
+                    "token", "create", "--role", "viewer", "--policy", "unrestricted", "--name", word
+                ).exit_code
+                == 0
+            )
 
         client.chat.create("room")
         write("x-before")

@@ -164,10 +164,11 @@ def removed_admin(site, row):
     with Client(site.dev.endpoints, token=tokens["login"], timeout_s=60) as eve:
         tokens["personal token"] = eve.access.create_personal_token("admin").token
         tokens["laptop"] = eve.access.create_token("admin", name="laptop").token
-        needed = eve.access.create_token("user", name="needed")
+        needed = eve.access.create_token("user", policies=["unrestricted"], name="needed")
         old.add_token("needed token", needed.token)
         for role in ("member", "agent"):
-            old.add_bearer(f"{role} token", eve.access.create_token(role).token)
+            policies = ["unrestricted"] if role in {"viewer", "user"} else None
+            old.add_bearer(f"{role} token", eve.access.create_token(role, policies=policies).token)
     with Client(site.dev.endpoints, token=tokens["laptop"], timeout_s=60) as laptop:
         tokens["laptop's token"] = laptop.access.create_token("admin", name="hidden").token
     for name, token in tokens.items():

@@ -78,7 +78,7 @@ def store_markers():
             await client.kv.put(MARKERS["key"], MARKERS["value"])
             await client.chat.create("room")
             await client.chat.send("room", MARKERS["chat"])
-            await client.access.create_token("viewer", name=MARKERS["user"])
+            await client.access.create_token("viewer", policies=["unrestricted"], name=MARKERS["user"])
             await client.files.put(f"/{MARKERS['path']}", MARKERS["small"].encode())
             await client.files.put("/large", MARKERS["large"].encode() + random.Random(1).randbytes(2**21))
             branch = etcd.Branch(success=(etcd.Put(MARKERS["etcd"].encode()),))

@@ -56,6 +56,7 @@ def client_of_token(cluster, token):
 
 
 def new_token(cluster, name, role="user"):
-    created = cluster.cli("token", "create", "--name", name, "--role", role)
+    policy = ("--policy", "unrestricted") if role in {"viewer", "user"} else ()
+    created = cluster.cli("token", "create", "--name", name, "--role", role, *policy)
     assert created.exit_code == 0, created.output
     return created.stdout.split()[0]

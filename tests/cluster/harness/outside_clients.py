@@ -32,9 +32,14 @@ class OutsideClients:
         self._company = company
         self._ca_file = folder / "ca.pem"
         (folder / "hosts").write_text(f"127.0.0.1 localhost {NAME}\n")
-        assert cluster.cli("user", "put", "ann", "--role", "user", stdin=PASSWORD.encode()).exit_code == 0
+        assert (
+            cluster.cli(
+                "user", "put", "ann", "--role", "user", "--policy", "unrestricted", stdin=PASSWORD.encode()
+            ).exit_code
+            == 0
+        )
         with cluster.client() as client:
-            self.token = client.access.create_token("user", name="shop").token
+            self.token = client.access.create_token("user", policies=["unrestricted"], name="shop").token
         # Without --yes: the system's roots verify the member.
         self.run(
             CURRENT.bin / "raftos", "login", f"{NAME}:{member.api_port}", "--user", "ann", stdin=PASSWORD

@@ -163,8 +163,12 @@ STORIES = {
         policy check user:ann write kv:c/d => FAILS
         policy detach team user:ann => lacks user:ann policy show team
         policy rm team => ! raftos policy show team
-        token create --role user --name shop => has shop token ls
-        raftos token create --role user --name own > token; id=$(field id token ls)
+        team create lab => raftos team show lab
+        team add lab ann => has ann team show lab
+        team remove lab ann => lacks ann team show lab
+        team rm lab => ! raftos team show lab
+        token create --role user --policy unrestricted --name shop => has shop token ls
+        raftos token create --role user --policy unrestricted --name own > token; id=$(field id token ls)
         context add own --endpoint $ENDPOINT --token-file token => raftos context show own
         context use own => has '"own"' context show
         raftos context use test

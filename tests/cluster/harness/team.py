@@ -58,4 +58,9 @@ def team_cluster(folder):
         made.settle()
         for command in ("policy default personal", "secret scope named"):
             assert made.cli(*command.split()).exit_code == 0
-        yield made, made.cli("token", "create", "--role", "user", "--name", "ann").stdout.strip()
+        yield (
+            made,
+            made.cli(
+                "token", "create", "--role", "user", "--policy", "unrestricted", "--name", "ann"
+            ).stdout.strip(),
+        )

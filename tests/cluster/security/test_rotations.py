@@ -171,7 +171,7 @@ def test_back_out_keeps_new_tokens_and_waits_for_a_member_that_is_down(tmp_path)
         do_round(cluster, cluster.members, old, new)
         do_round(cluster, [early], new, old)
         with cluster.client(early, timeout_s=60) as client:
-            token = client.access.create_token("user").token
+            token = client.access.create_token("user", policies=["unrestricted"]).token
         assert keys.read(token).pin == keys.pin_of(Authority(new).pem)
 
         def use_token(member):
@@ -305,12 +305,12 @@ def test_nss_accepts_a_ca_file_after_a_rotation_and_after_the_remedy_for_an_undo
 def test_idle_token_from_before_a_rotation_is_named_after_a_restart(tmp_path):
     with running_cluster(tmp_path, 1) as cluster:
         start(cluster)
-        run(cluster, "token", "create", "--role", "user", "--name", "monthly")
+        run(cluster, "token", "create", "--role", "user", "--policy", "unrestricted", "--name", "monthly")
         old = cluster.dev.secret()
         new = secrets.token_bytes(32)
         for lines in [(old, new), (new, old), (new,)]:
             do_round(cluster, cluster.members, *lines)
-        run(cluster, "token", "create", "--role", "user", "--name", "younger")
+        run(cluster, "token", "create", "--role", "user", "--policy", "unrestricted", "--name", "younger")
         assert "monthly" in warnings(cluster, "OLD_CA")
         assert "younger" not in warnings(cluster, "OLD_CA")
         assert "monthly" in run(cluster, "secret", "drop-links", "--yes").stderr
@@ -338,9 +338,13 @@ def test_steps_after_a_leak_end_the_credentials_that_outlast_a_rotation(tmp_path
     with running_cluster(tmp_path, 5) as cluster:
         start(cluster)
         *members, compromised = cluster.members
-        shop = run(cluster, "token", "create", "--role", "user", "--name", "shop").stdout.strip()
+        shop = run(
+            cluster, "token", "create", "--role", "user", "--policy", "unrestricted", "--name", "shop"
+        ).stdout.strip()
         shop_id = keys.read(shop).id
-        idle = run(cluster, "token", "create", "--role", "user", "--name", "idle").stdout.strip()
+        idle = run(
+            cluster, "token", "create", "--role", "user", "--policy", "unrestricted", "--name", "idle"
+        ).stdout.strip()
         assert cluster.cli("user", "put", "ann", "--role", "user", stdin=b"first password").exit_code == 0
         leaked = cluster.dev.secret()
         administrator = cluster.dev.context().token

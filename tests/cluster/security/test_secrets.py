@@ -126,7 +126,7 @@ def test_retried_write_is_applied_once(single):
 
 @pytest.mark.parametrize("role", ["user", "operator"])
 def test_secrets_need_a_grant(single, role):
-    token = ok(single, "token", "create", "--role", role).stdout.strip()
+    token = ok(single, "token", "create", "--role", role, "--policy", "unrestricted").stdout.strip()
     with Client([single.members[0].endpoint], token=token) as client:
         assert client.secrets.list() == []
         for call in (

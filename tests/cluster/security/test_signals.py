@@ -59,7 +59,7 @@ def test_clean_stop_records_the_use_of_a_token(tmp_path, size):
         cluster.start()
         leader = cluster.leader()
         with cluster.client(timeout_s=60) as admin:
-            token = admin.access.create_token("user", name="shop").token
+            token = admin.access.create_token("user", policies=["unrestricted"], name="shop").token
             with Client([leader.endpoint], token=token) as shop:
                 shop.kv.put("key", "1")
             cluster.stop(leader)

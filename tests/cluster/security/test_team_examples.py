@@ -130,9 +130,14 @@ def test_queue_example(team, bob):
 def test_gateway_warns_unless_it_has_the_documented_token(team, bob, capfd):
     program = "sh -c 'exec python3 -m http.server $PORT'"
     bob.ok(f"raftos service run bob--web --port http --route web.test --wait -- {program}")
-    [lines] = [each.text.splitlines() for each in blocks(PAGES["gateway"], "sh") if "policy set" in each.text]
+    [lines] = [
+        each.text.splitlines() for each in blocks(PAGES["gateway"], "sh") if "--policy gateway" in each.text
+    ]
     *_, documented = map(team.admin.ok, lines)
-    for token, status in ((team.admin.ok("raftos token create --role viewer"), 404), (documented, 200)):
+    for token, status in (
+        (team.admin.ok("raftos token create --role viewer --policy personal"), 404),
+        (documented, 200),
+    ):
         port, variables = free_port(), bob.environment | {"RAFTOS_TOKEN": token}
         with server(port, RAFTOS, "gateway", "run", "--listen", f"127.0.0.1:{port}", env=variables):
             assert fetch(port)[0] == status

@@ -12,10 +12,10 @@ def revoke_everything(cluster, endpoint, name):
     """Run each command that revokes, for a new user and token of this name. Yield it with its stderr."""
     with cluster.client() as admin:
         admin.access.set_policy(name, write=["kv:a/", "kv:b/"])
-        admin.access.put_user(name, "user", password=PASSWORD)
+        admin.access.put_user(name, "user", password=PASSWORD, policies=["unrestricted"])
         login = admin.access.login(name, PASSWORD).token
         admin.access.login(name, PASSWORD)
-        token = admin.access.create_token("user", name=f"{name}-program").id
+        token = admin.access.create_token("user", policies=["unrestricted"], name=f"{name}-program").id
     with cluster.environment():
         contexts.put(name, contexts.Context((endpoint,), login, name), use=False)
     for line, stdin in {

@@ -182,7 +182,7 @@ def test_purge_lists_what_remains_of_a_user(cluster, tmp_path):
             with client_of_token(cluster, tokens[name]) as client:
                 started[name] = start(client, f"{name}--db", "agent", volumes=["data"])
                 submit(client, "agent")
-        created = admin.access.create_token("user", name="program")
+        created = admin.access.create_token("user", policies=["unrestricted"], name="program")
         with client_of_token(cluster, created.token) as client:
             task = submit(client, "agent")
 

@@ -27,7 +27,7 @@ class Application:
     def __init__(self, release):
         self._cluster = release.cluster
         self.count = 0
-        token = release.run("raftos token create --role user --name shop").strip()
+        token = release.run("raftos token create --role user --policy unrestricted --name shop").strip()
         self._cluster.run("kubectl create namespace shop")
         self._cluster.wait("kubectl get -n shop serviceaccount default")
         access = {"RAFTOS_ENDPOINTS": "https://raftos.raftos.svc:4001", "RAFTOS_TOKEN": token}

@@ -35,7 +35,7 @@ FIRST_AGENTS = ("db3", "w1")
 BACKUP_HOST = "db1"
 PASSPHRASE = 'open $esame "4711"'
 AS_ROOT = "RAFTOS_SEEDS=db1,db2,db3 RAFTOS_SECRET_FILE=/etc/raftos/secret raftos"
-CREATE_TOKEN = ("token", "create", "--role=user", "--name=application")
+CREATE_TOKEN = ("token", "create", "--role=user", "--name=application", "--policy=unrestricted")
 
 
 class Steps:

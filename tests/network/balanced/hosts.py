@@ -35,7 +35,7 @@ PREPARE = f"""
 import pathlib, raftos
 with raftos.Client() as client:
     client.files.mkdir("/shared")
-    client.access.put_user("app", "user", password="{PASSWORD}")
+    client.access.put_user("app", "user", password="{PASSWORD}", policies=["unrestricted"])
     pathlib.Path("ca.pem").write_text(client.access.authority())
     keys = client.access.s3_keys()
     print(keys.access_key, keys.secret_key)

@@ -77,7 +77,7 @@ def test_member_that_cannot_apply_forwards_writes_only_until_access_changes(faul
     async def scenario(cluster):
         behind = cluster.followers()[0]
         async with cluster.client(cluster.leader()) as admin, cluster.client(behind) as local_admin:
-            token = await admin.access.create_token("user")
+            token = await admin.access.create_token("user", policies=["unrestricted"])
             await asyncio.sleep(1)
             async with cluster.client(behind, token=token.token, timeout_s=2) as client:
                 with fault(cluster, [behind]):
@@ -167,10 +167,10 @@ def test_writes_are_applied_once_and_locks_are_kept_while_access_keeps_changing(
         async def keep_changing():
             while True:
                 with suppress(Unavailable):
-                    await admin.access.create_token("viewer")
+                    await admin.access.create_token("viewer", policies=["unrestricted"])
 
         async with cluster.client() as admin:
-            token = await admin.access.create_token("user")
+            token = await admin.access.create_token("user", policies=["unrestricted"])
             async with cluster.client(*cluster.followers(), token=token.token) as client:
                 lock = await client.lock("held").acquire()
                 for member in cluster.members:

@@ -26,7 +26,9 @@ class Varied(Tasks):
     async def prepare(self, client):
         await super().prepare(client)
         for number in range(self.clients):
-            self.tokens[f"varied{number}"] = (await client.access.create_token("user")).token
+            self.tokens[f"varied{number}"] = (
+                await client.access.create_token("user", policies=["unrestricted"])
+            ).token
         self._jobs, self._checked = draw_jobs(self.random, 1), 0
         plan = placement.plan
 

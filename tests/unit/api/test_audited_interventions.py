@@ -5,7 +5,7 @@ from tests.unit.api.restricted import client_of, run
 
 
 async def login(api, admin, name, role):
-    return client_of(api, (await admin.access.create_token(role, name=name)).token)
+    return client_of(api, (await admin.access.create_token(role, name=name, policies=None if role == "admin" else ["unrestricted"])).token)
 
 
 async def change_everything(client, task, sequence):
@@ -62,7 +62,7 @@ def test_moving_the_read_marker_of_another_user_or_token_is_recorded(tmp_path):
         await admin.chat.create("ops")
         await admin.chat.send("ops", "hello", sender="ann")
         await admin.access.put_user("ann", "user")
-        await admin.access.create_token("user", name="bot")
+        await admin.access.create_token("user", policies=["unrestricted"], name="bot")
         async with await login(api, admin, "olga", "operator") as olga:
             audit = Audit(api.member, {})
             for reader in ("ann", "bot", "olga", "unix-account"):

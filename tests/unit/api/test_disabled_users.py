@@ -14,7 +14,7 @@ from tests.unit.api.watcher import Watcher
 
 
 async def log_in_ann(api, admin, role="user"):
-    await admin.access.put_user("ann", role)
+    await admin.access.put_user("ann", role, policies=None if role == "admin" else ["unrestricted"])
     token = keys.mint(keys.PLAIN)
     await api.member.submit_own(CreateToken(token.id, keys.hashed(token), "ann", user="ann"), math.inf)
     return str(token)

@@ -22,6 +22,8 @@ TRUE, WITH_ACCESS = tasks.Spec(("true",)), tasks.Spec(("true",), access="viewer"
 async def token(api, name, role="user", days=None, **more):
     made = keys.mint(keys.PLAIN)
     ttl_ms = days and int(days * DAY_MS)
+    if role in {"viewer", "user"} and "user" not in more:
+        more.setdefault("policies", ("unrestricted",))
     await agreed(api, access.CreateToken(made.id, keys.hashed(made), name, role, ttl_ms=ttl_ms, **more))
     return made
 
@@ -218,7 +220,10 @@ def test_agent_that_has_left_may_return_under_another_name(tmp_path, request):
 
 def test_sdk_lists_more_than_a_thousand_tokens(tmp_path):
     async def scenario(api):
-        commands = [(None, access.CreateToken(f"t{number}", "0f" * 32, "some")) for number in range(1_002)]
+        commands = [
+            (None, access.CreateToken(f"t{number}", "0f" * 32, "some", policies=("unrestricted",)))
+            for number in range(1_002)
+        ]
         await api.member.submit(MEMBER, commands, time.monotonic() + 30)
         async with AsyncClient([f"http://127.0.0.1:{api.port}"], token=TOKEN) as client:
             assert len(await client.access.tokens()) == 1_002

@@ -157,7 +157,7 @@ async def test_missed_end_of_an_attempt_ends_its_credential(tmp_path, name):
 
 async def test_batch_after_a_missed_change_is_applied_once_and_in_order(tmp_path):
     async with cluster(tmp_path) as (api, admin):
-        token = await admin.access.create_token("user")
+        token = await admin.access.create_token("user", policies=["unrestricted"])
         async with client_of(api, token.token) as client:
             await miss(api, access.SetPolicy("unrelated"))
             assert await asyncio.gather(*(client.kv.increment("a") for _ in range(3))) == [1, 2, 3]

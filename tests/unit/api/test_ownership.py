@@ -3,6 +3,7 @@
 import time
 
 import pytest
+from msgspec import UNSET
 
 from raftos.errors import Denied
 from raftos.rpc.base import Identity
@@ -17,7 +18,10 @@ ALL = {"submit", "extend", "cancel", "retry"}
 
 async def login(api, name, role):
     token = keys.mint(keys.PLAIN)
-    for command in (PutUser(name, role), CreateToken(token.id, keys.hashed(token), name, user=name)):
+    for command in (
+        PutUser(name, role, policies=UNSET if role == "admin" else ("unrestricted",)),
+        CreateToken(token.id, keys.hashed(token), name, user=name),
+    ):
         await api.member.submit_own(command, time.monotonic() + 5)
     return f"Bearer {token}"
 

@@ -266,7 +266,7 @@ def test_batch_overdraws_only_its_own_bucket():
 
 def test_chat_names_cannot_be_forged(tmp_path):
     async def scenario(api, admin):
-        first, second = [await admin.access.create_token("user") for _ in range(2)]
+        first, second = [await admin.access.create_token("user", policies=["unrestricted"]) for _ in range(2)]
         await admin.chat.create("room")
         await api.post("/v1/chat/post", {"room": "room", "sender": "ann", "login": "ann", "text": "a"})
         async with client_of(api, first.token) as one, client_of(api, second.token) as other:
@@ -289,7 +289,7 @@ def test_token_with_a_users_name_gains_nothing_of_the_user(tmp_path):
         async def own(command):
             await api.member.submit_own(command, time.monotonic() + 5)
 
-        await admin.access.create_token("user", name="early")
+        await admin.access.create_token("user", policies=["unrestricted"], name="early")
         await admin.access.put_user("early", "user")
         await admin.access.put_user("ann", "user")
         await own(SetPolicy("home", write=("kv:{user}/", "secret:{user}/", "files:/home/{user}", "tasks")))
@@ -299,7 +299,7 @@ def test_token_with_a_users_name_gains_nothing_of_the_user(tmp_path):
         await own(Submit(Spec(("true",)), owner="ann", origin=Origin("user:ann")))
         tasks = [each["id"] for each in (await api.get("/v1/tasks/list")).json["items"]]
         assert len(tasks) == 2
-        token = await admin.access.create_token("user", name="ann")
+        token = await admin.access.create_token("user", policies=["home"], name="ann")
         async with client_of(api, token.token) as namesake:
             assert (await namesake.access.whoami()).name == "ann"
             for task in tasks:
@@ -314,7 +314,7 @@ def test_token_with_a_users_name_gains_nothing_of_the_user(tmp_path):
                     await namesake.secrets.get("ann/password")
                 with pytest.raises(Denied):
                     await namesake.files.mkdir("/home/ann/x")
-        await admin.access.create_token("user", name="bob")
+        await admin.access.create_token("user", policies=["unrestricted"], name="bob")
         with pytest.raises(Conflict):  # The user would take over the token's home.
             await admin.access.put_user("bob", "user")
 
@@ -348,7 +348,10 @@ def test_simple_commands_need_none_of_the_checks_they_skip():
 async def test_revocation_is_saved_before_it_is_acknowledged(tmp_path):
     """Without the file store, whose background reads would save the state too."""
     async with Api(tmp_path) as api, client_of(api) as admin:
-        machine, token = api.member.machine, await admin.access.create_token("user")
+        machine, token = (
+            api.member.machine,
+            await admin.access.create_token("user", policies=["unrestricted"]),
+        )
         machine.write_behind = True
         await admin.kv.put("a", "1")
         before = machine.applied_index

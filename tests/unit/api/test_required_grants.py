@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from raftos.state.domains.access import ListTeams
 from raftos.errors import Denied, NotFound
 from raftos.levels import LEVEL
 from raftos.member.policy import table
@@ -324,6 +325,11 @@ def test_contents_and_purges_need_their_path(db):
         assert passes(send, db, operator, files.Purge(path)) == expected
 
 
+def test_teams_are_listed_only_for_their_members(db):
+    db.execute("INSERT OR IGNORE INTO teams (name) VALUES ('lab')")
+    assert send(db, user("kv:"), ListTeams()).items == []
+
+
 def test_every_request_with_a_rule_has_a_case(db, monkeypatch):
     sent.clear()
     for row in ONE_RESOURCE:
@@ -336,6 +342,7 @@ def test_every_request_with_a_rule_has_a_case(db, monkeypatch):
     test_lists_show_only_readable_or_own_items(db)
     test_lost_instances_are_those_of_readable_services(db, monkeypatch)
     test_contents_and_purges_need_their_path(db)
+    test_teams_are_listed_only_for_their_members(db)
     assert {name for name, request in table.REQUESTS.items() if any(request.rule)} - sent == set()
 
 

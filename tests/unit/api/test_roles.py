@@ -156,6 +156,8 @@ def test_password_login_returns_a_token_with_the_users_role(tmp_path: Path) -> N
         header = f"Bearer {answer.json['token']}"
         me = (await api.get("/v1/whoami", authorization=header)).json
         assert me == {
+            "teams": [],
+            "works_as": "",
             "name": "ann",
             "role": "operator",
             "cluster": "test",
@@ -367,7 +369,7 @@ def test_audit_records_operator_actions_and_their_results(tmp_path: Path) -> Non
         await status_of(api, header, "/v1/kv/put", {"key": "a", "value": "1"})
         await status_of(api, header, "/v1/quota/set", {"name": "kv.keys", "most": 5})
         await status_of(api, header, "/v1/cluster/remove", {"target": "nobody"})
-        made = {"id": "x", "hash": "0f" * 32, "name": "shop"}
+        made = {"id": "x", "hash": "0f" * 32, "name": "shop", "policies": ["personal"]}
         assert await status_of(api, await token_of(api, "admin"), "/v1/access/create_token", made) == 200
         # `relayed` suppresses the entry only if a member sets it; an operator's request is still audited.
         relayed = {"node": "n1", "session": "x", "relayed": True}

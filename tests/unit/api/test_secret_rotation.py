@@ -87,14 +87,16 @@ async def test_task_from_before_its_nodes_upgrade_is_named(tmp_path):
         task = await running_task(api, admin)
         assert not await renew(api, task, "")
         assert f"the task {task} started before" in await named(admin)
-        async with client_of(api, (await admin.access.create_token("user")).token) as user:
+        async with client_of(
+            api, (await admin.access.create_token("user", policies=["unrestricted"])).token
+        ) as user:
             assert "more warnings" in await named(user)
 
 
 @pytest.mark.parametrize("remedy", ["replace", "revoke"])
 async def test_old_s3_keys_are_named_until_their_remedy(tmp_path, monkeypatch, remedy):
     async with after_round_2(tmp_path) as (api, admin):
-        bot = await admin.access.create_token("user")
+        bot = await admin.access.create_token("user", policies=["unrestricted"])
         old_keys = keys.access_key(bot.id), keys.s3_secret(OLD, bot.id)
         with monkeypatch.context() as patch:
             patch.setattr(api.member.credentials, "s3_keys", lambda _: old_keys)
@@ -206,7 +208,7 @@ async def test_store_key_is_not_rotated_while_another_member_has_two_secrets(tmp
 
 async def test_rotating_the_token_is_a_remedy_for_its_s3_keys(tmp_path):
     async with after_round_2(tmp_path) as (api, admin):
-        bot = await admin.access.create_token("user")
+        bot = await admin.access.create_token("user", policies=["unrestricted"])
         api.member.credentials.note_use("s3", bot.id, is_old=True)
         assert f"raftos token rotate {bot.id} --overlap 1d --s3" in await named(admin)
         rotated = await admin.access.rotate_token(bot.id, overlap_s=86_400)

@@ -35,7 +35,7 @@ def test_use_is_written_once_an_hour(tmp_path, monkeypatch, use):
     advance = advancing(monkeypatch)
 
     async def scenario(api, admin):
-        made = await admin.access.create_token("user")
+        made = await admin.access.create_token("user", policies=["unrestricted"])
         await use_http(api, made.token[:-8] + "a" * 8)
         assert (await listed(api, admin, made.id)).used_ms is None
         await use(api, made.token)
@@ -58,7 +58,7 @@ def test_fast_path_counts_as_use(tmp_path, monkeypatch):
     advance = advancing(monkeypatch)
 
     async def scenario(api, admin):
-        made = await admin.access.create_token("user")
+        made = await admin.access.create_token("user", policies=["unrestricted"])
         body = '{"key": "a", "value": "1"}'
         request = (
             f"POST /v1/kv/put HTTP/1.1\r\nHost: 127.0.0.1:{api.port}\r\n"
@@ -83,7 +83,7 @@ def test_creator_is_who_made_the_current_secret(tmp_path):
     async def scenario(api, admin):
         parent = await admin.access.create_token("admin")
         async with client_of(api, parent.token) as client:
-            child = await client.access.create_token("user")
+            child = await client.access.create_token("user", policies=["unrestricted"])
         assert (await listed(api, admin, child.id)).creator == f"token:{parent.id}"
         await admin.access.rotate_token(child.id, overlap_s="1h")
         assert (await listed(api, admin, child.id)).creator == "cluster"

@@ -40,7 +40,7 @@ def test_old_secrets_end_with_the_overlap(tmp_path, monkeypatch, overlap):
     advance = advancing(monkeypatch)
 
     async def scenario(api, admin):
-        first = await admin.access.create_token("user", name="app")
+        first = await admin.access.create_token("user", policies=["unrestricted"], name="app")
         old = [await probe_of(api, first.token)]
         second = await admin.access.rotate_token(first.id, overlap_s="1h")
         old += [await probe_of(api, each.token) for each in (first, second)]
@@ -105,7 +105,7 @@ def test_rotation_needs_the_rights_of_creation(tmp_path):
             own = await ann.access.create_personal_token("user")
             for made in (
                 own,
-                await admin.access.create_token("user"),
+                await admin.access.create_token("user", policies=["unrestricted"]),
                 await admin.access.create_token("admin"),
             ):
                 async with client_of(api, made.token) as leaked:
@@ -136,7 +136,7 @@ def test_rotation_needs_the_rights_of_creation(tmp_path):
 
 def test_repeated_rotation_keeps_the_secret_in_use(tmp_path):
     async def scenario(api, admin):
-        first = await admin.access.create_token("user")
+        first = await admin.access.create_token("user", policies=["unrestricted"])
         for _ in range(MAX_REPLACED):
             await admin.access.rotate_token(first.id, overlap_s="1h")
         with pytest.raises(LimitReached):
@@ -149,7 +149,7 @@ def test_repeated_rotation_keeps_the_secret_in_use(tmp_path):
 
 def test_listed_old_secrets_can_be_revoked_one_at_a_time(tmp_path):
     async def scenario(api, admin):
-        made = [await admin.access.create_token("user")]
+        made = [await admin.access.create_token("user", policies=["unrestricted"])]
         made += [await admin.access.rotate_token(made[0].id, overlap_s=f"{hours}h") for hours in range(1, 6)]
         for ended in range(1, len(made)):
             (listed,) = await admin.access.tokens()
@@ -163,7 +163,7 @@ def test_listed_old_secrets_can_be_revoked_one_at_a_time(tmp_path):
 
 def test_open_watch_ends_with_the_overlap(tmp_path):
     async def scenario(api, admin):
-        made = await admin.access.create_token("user")
+        made = await admin.access.create_token("user", policies=["unrestricted"])
         async with client_of(api, made.token) as client, client.kv.watch("a") as watch:
             await admin.access.rotate_token(made.id, overlap_s=0.4)
             with pytest.raises(Unauthorized):

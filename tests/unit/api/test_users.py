@@ -217,7 +217,7 @@ def test_own_password_hash_must_be_cheap_to_verify(tmp_path, cost):
 def test_contracts_tell_the_holders_of_a_name_apart(tmp_path):
     async def scenario(api, admin):
         async def caller(name):
-            async with user(api, admin, name, policies=None) as client:
+            async with user(api, admin, name, policies=["unrestricted"]) as client:
                 await client.ledger.call("visits", "visit", id="same")
             return (await admin.ledger.contract("visits")).state
 

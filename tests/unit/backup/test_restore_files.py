@@ -151,7 +151,7 @@ def test_user_cannot_set_a_policy_through_a_backup(client, target):
     client.files.set("/d", quota_bytes=1000)
     client.backup.create(target)
     lose(client, "/d")
-    with Client(token=client.access.create_token("user", name="ann").token) as ann:
+    with Client(token=client.access.create_token("user", policies=["unrestricted"], name="ann").token) as ann:
         assert ann.backup.restore_files(target, "/d").created == ["/d/a"]
     assert client.files.status("/d").quota_bytes is None
 
@@ -188,7 +188,7 @@ def test_folder_policy_that_a_user_cannot_set_is_a_failure(client, target):
     client.files.set("/d", quota_bytes=1000)
     client.backup.create(target)
     lose(client, "/d")
-    with Client(token=client.access.create_token("user").token) as user:
+    with Client(token=client.access.create_token("user", policies=["unrestricted"]).token) as user:
         result = user.backup.restore_files(target, "/d")
     assert result.created == ["/d/a"]
     assert "quota of 1000 bytes" in result.skipped["/d"]

@@ -16,7 +16,11 @@ pytestmark = [pytest.mark.timeout(60)]
 def test_token_grants_its_role_until_revoked(
     raftos: Raftos, cluster: list[str], home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    made = json.loads(raftos("token", "create", "--role", "viewer", "--name", "board", "-o", "json").stdout)
+    made = json.loads(
+        raftos(
+            "token", "create", "--role", "viewer", "--policy", "unrestricted", "--name", "board", "-o", "json"
+        ).stdout
+    )
     assert made.keys() == {"id", "token", "role", "expires_ms"}
     monkeypatch.setenv("RAFTOS_HOME", str(home / "another"))
     result = raftos("login", cluster[0], "--token-file", "-", "-o", "json", stdin=made["token"].encode())
@@ -46,7 +50,10 @@ def test_token_grants_its_role_until_revoked(
 
 
 def test_each_token_has_its_own_stable_s3_keys(raftos: Raftos, cluster: list[str]) -> None:
-    own, made = raftos("token", "show", "--s3"), raftos("token", "create", "--role", "user", "--s3")
+    own, made = (
+        raftos("token", "show", "--s3"),
+        raftos("token", "create", "--role", "user", "--policy", "unrestricted", "--s3"),
+    )
     assert own.stdout == raftos("token", "show", "--s3").stdout
     for result in (own, made):
         names = [line.partition("=")[0].removeprefix("export ") for line in result.stdout.splitlines()]

@@ -56,7 +56,7 @@ def works(cluster, token):
 def test_replacement_outlasts_the_creator_of_its_token(raftos, follow, cluster, admin, monkeypatch, ending):
     parent = admin.access.create_token("admin")
     with Client(cluster, token=parent.token) as client:
-        needed = client.access.create_token("user")
+        needed = client.access.create_token("user", policies=["unrestricted"])
     if ending == "logout":
         raftos("login", cluster[0], "--token", parent.token, "--as", "parent")
     printed = raftos("logout") if ending == "logout" else raftos("token", "revoke", parent.id)
@@ -70,10 +70,12 @@ def test_replacement_outlasts_the_creator_of_its_token(raftos, follow, cluster, 
 def test_removal_ends_every_secret_that_the_user_saw(raftos, follow, cluster, admin, eve):
     needed = eve.access.create_token("admin")
     second = eve.access.rotate_token(needed.id, overlap_s="1d")
-    foreign = eve.access.rotate_token(admin.access.create_token("user").id, overlap_s="1d")
+    foreign = eve.access.rotate_token(
+        admin.access.create_token("user", policies=["unrestricted"]).id, overlap_s="1d"
+    )
     task = eve.tasks.submit(["true"])
     with Client(cluster, token=needed.token) as program:
-        child = program.access.create_token("user")
+        child = program.access.create_token("user", policies=["unrestricted"])
         program.triggers.add("report", ["true"], cron="@daily")
     _, rotation, _ = follow(raftos("user", "rm", "eve"), ID=needed.id, TASK=task.id)
     assert works(cluster, rotation.stdout.strip())
@@ -174,7 +176,7 @@ def test_changed_user_can_be_logged_out_and_keep_a_policy(raftos, follow, admin,
 
 @pytest.mark.slow
 def test_disabled_user_is_listed_and_is_no_heir(raftos, follow, cluster, admin, eve):
-    created = eve.access.create_token("user")
+    created = eve.access.create_token("user", policies=["unrestricted"])
     eve.triggers.add("backup", ["true"], cron="@daily")
     assert "user:eve" in raftos("token", "ls").stdout
     follow(raftos("user", "disable", "eve"), ID=created.id)

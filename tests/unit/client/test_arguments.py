@@ -114,7 +114,7 @@ def test_copy_keeps_attributes(client):
 
 
 def test_token_is_in_no_repr_or_error(client):
-    target, new = contexts.resolve(), client.access.create_token("viewer")
+    target, new = contexts.resolve(), client.access.create_token("viewer", policies=["unrestricted"])
     shown = [client, target, contexts.load(), new, Client(f"http://a:{new.token}@127.0.0.1:1")]
     for arguments in ((target.endpoints, new.token), (new.token,), (f"http://a:1/{new.token}",)):
         with pytest.raises(InvalidInput) as raised:

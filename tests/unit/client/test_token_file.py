@@ -31,7 +31,7 @@ def test_calls_and_watches_continue_while_the_file_is_rewritten(tmp_path, file, 
                 done += 1
             return done
 
-        made = await admin.access.create_token("user")
+        made = await admin.access.create_token("user", policies=["unrestricted"])
         file.write_text(made.token)
         finished = asyncio.Event()
         async with (
@@ -58,7 +58,7 @@ def test_revoked_token_is_reported(tmp_path, file, monkeypatch, is_deleted):
     monkeypatch.setattr(token_file, "REPLACEMENT_WAIT_S", 0.1)
 
     async def scenario(api, admin):
-        made = await admin.access.create_token("user")
+        made = await admin.access.create_token("user", policies=["unrestricted"])
         file.write_text(made.token)
         async with client_of(api, None) as client, client.kv.watch("a") as watch:
             if is_deleted:
@@ -73,7 +73,7 @@ def test_revoked_token_is_reported(tmp_path, file, monkeypatch, is_deleted):
 
 def test_call_continues_if_its_token_expires_while_it_is_served(tmp_path, file):
     async def scenario(api, admin):
-        made = await admin.access.create_token("user")
+        made = await admin.access.create_token("user", policies=["unrestricted"])
         file.write_text(made.token)
         async with client_of(api, None) as client:
             await client.kv.put("a", "1")
@@ -95,7 +95,7 @@ def test_every_call_with_a_revoked_token_ends(tmp_path, file, monkeypatch):
     monkeypatch.setattr(token_file, "REPLACEMENT_WAIT_S", 0.1)
 
     async def scenario(api, admin):
-        made = await admin.access.create_token("user")
+        made = await admin.access.create_token("user", policies=["unrestricted"])
         file.write_text(made.token)
         async with client_of(api, None) as client:
             await client.kv.put("a", "1")

@@ -330,7 +330,7 @@ def test_bucket_with_object_lock_is_rejected(s3: Any) -> None:
 def test_s3_keys_have_the_role_and_lifetime_of_their_login(s3: Any, served: Served) -> None:
     s3.put_object(Bucket="docs", Key="a", Body=b"x")
     with Client([served.endpoint], token=TOKEN) as admin:
-        made = admin.access.create_token("viewer")
+        made = admin.access.create_token("viewer", policies=["unrestricted"])
         viewer = served.client(made.token)
         assert viewer.get_object(Bucket="docs", Key="a")["Body"].read() == b"x"
         assert code_of(viewer.put_object, Bucket="docs", Key="a", Body=b"y") == (403, "AccessDenied")

@@ -244,7 +244,7 @@ async def test_failing_migration_and_changed_class_change_nothing(tmp_path):
 
 async def test_reader_follows_without_queries_and_writes_nothing(tmp_path, monkeypatch):
     async with two_processes(tmp_path) as (api, one, _), client_of(api) as admin:
-        token = (await admin.access.create_token("viewer")).token
+        token = (await admin.access.create_token("viewer", policies=["unrestricted"])).token
         async with client_of(api, token) as client:
             viewer = client.replicated
             with pytest.raises(NotFound):

@@ -42,8 +42,8 @@ def tokens(feeder: Feeder) -> dict[str, Token]:
 
 def test_token_is_valid_until_revoked_or_expired(feeder: Feeder) -> None:
     """Both changes bump the counter that invalidates the members' credential caches."""
-    feeder.ok(CreateToken("a", HASH, "backup", "viewer"))
-    feeder.ok(CreateToken("b", HASH, "guest", "user", ttl_ms=1_000))
+    feeder.ok(CreateToken("a", HASH, "backup", "viewer", policies=("unrestricted",)))
+    feeder.ok(CreateToken("b", HASH, "guest", "user", policies=("unrestricted",), ttl_ms=1_000))
     assert tokens(feeder)["b"] == Token(
         "b", "guest", "user", feeder.now_ms + 1_000, None, created_ms=feeder.now_ms
     )
@@ -92,7 +92,7 @@ def test_login_follows_its_users_current_role(feeder: Feeder) -> None:
 
 def test_login_limit_evicts_the_users_oldest_login(feeder: Feeder) -> None:
     feeder.ok(PutUser("ann", "user"))
-    feeder.ok(CreateToken("other", HASH, "other", "user"))
+    feeder.ok(CreateToken("other", HASH, "other", "user", policies=("unrestricted",)))
     for number in range(access.MAX_LOGINS + 1):
         feeder.ok(CreateToken(f"t{number}", HASH, "ann", user="ann"))
     left = tokens(feeder)
@@ -107,9 +107,9 @@ def test_login_limit_evicts_the_users_oldest_login(feeder: Feeder) -> None:
     [
         PutUser("two words", "user"),
         PutUser("ann", "user", "secret"),
-        CreateToken("a", "short", "x", "user"),
-        CreateToken("a", HASH, "x", "user", ttl_ms=0),
-        CreateToken("a", HASH, "x", "user", uses=0),
+        CreateToken("a", "short", "x", "user", policies=("unrestricted",)),
+        CreateToken("a", HASH, "x", "user", policies=("unrestricted",), ttl_ms=0),
+        CreateToken("a", HASH, "x", "user", policies=("unrestricted",), uses=0),
     ],
 )
 def test_invalid_access_command_fails_validation(command: Command) -> None:
@@ -136,6 +136,6 @@ def test_derived_token_ends_with_its_parent(feeder: Feeder) -> None:
 def test_revoke_agent_deletes_only_that_agents_token(feeder: Feeder) -> None:
     feeder.ok(CreateToken("own", HASH, "m1", "agent"))
     feeder.ok(CreateToken("join", HASH, "agent", "agent"))
-    feeder.ok(CreateToken("user", HASH, "m1", "user"))
+    feeder.ok(CreateToken("user", HASH, "m1", "user", policies=("unrestricted",)))
     assert feeder.ok(access.RevokeAgent("m1")) == {"revoked": 1}
     assert set(tokens(feeder)) == {"join", "user"}

@@ -3,7 +3,7 @@
 import pytest
 
 from raftos.levels import PRIVATE_SINCE
-from raftos.state.domains import chat, cluster
+from raftos.state.domains import chat, cluster, members
 from raftos.state.domains.access import (
     AttachPolicy,
     CheckAccess,
@@ -31,7 +31,9 @@ def old(feeder):
 
 
 def upgrade(feeder):
-    feeder.ok(cluster.Enable(PRIVATE_SINCE))
+    feeder.ok(members.Register("m1", "n1", "", "", "", PRIVATE_SINCE))
+    feeder.do(cluster.Enable(PRIVATE_SINCE, ("m1",)))
+    assert feeder.machine.level == PRIVATE_SINCE
 
 
 def may_read(feeder, principal, resource="files:/home/other"):

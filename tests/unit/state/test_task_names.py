@@ -103,5 +103,10 @@ def test_given_name_replaces_the_default(feeder):
 
 def test_token_expiry_is_in_wall_clock_time_after_an_outage(feeder):
     enabled(feeder.machine)
-    at(feeder, START_MS + 9, START_MS + 9 + OFF_MS, CreateToken("abc", "0" * 64, "ci", ttl_ms=60_000))
+    at(
+        feeder,
+        START_MS + 9,
+        START_MS + 9 + OFF_MS,
+        CreateToken("abc", "0" * 64, "ci", policies=("unrestricted",), ttl_ms=60_000),
+    )
     assert [token.expires_ms for token in feeder.ask(ListTokens()).items] == [START_MS + 60_009 + OFF_MS]

@@ -44,7 +44,7 @@ def test_new_user_of_the_same_name_inherits_nothing(cluster):
 
 
 def test_revocation_cancels_large_arrays_and_spares_tasks_without_a_principal(cluster):
-    cluster.ok(CreateToken("abc", "0" * 64, "ci", "user"))
+    cluster.ok(CreateToken("abc", "0" * 64, "ci", "user", policies=("unrestricted",)))
     arrays = [
         cluster.ok(Submit(TRUE, count=n, origin=Origin("token:abc")))["id"] for n in (1000, 600, 600, 1)
     ]

@@ -11,7 +11,7 @@ import sqlite3
 from raftos.levels import TEAM_OWNERS_SINCE
 from raftos.state.command import Rejected
 from raftos.state.domain import Context
-from raftos.state.domains.access.team_types import Membership, Rank
+from raftos.state.domains.access.team_types import Rank, TeamMembership
 from raftos.state.domains.access.types import CHANGES, MAX_MEMBERSHIPS
 from raftos.state.limits import shown
 from raftos.state.tally import enabled_level
@@ -46,14 +46,14 @@ def team_named_by(principal: str) -> str | None:
     return name if kind == "team" else None
 
 
-def of(db: sqlite3.Connection, principal: str) -> list[Membership]:
+def of(db: sqlite3.Connection, principal: str) -> list[TeamMembership]:
     """Return a principal's teams by name. A team's own work is a member of it."""
     if team := team_named_by(principal):
-        return [Membership(team, "member")] if exists(db, team) else []
+        return [TeamMembership(team, "member")] if exists(db, team) else []
     if enabled_level(db) < TEAM_OWNERS_SINCE:
         return []
     query = "SELECT team, rank FROM team_members WHERE principal = ? ORDER BY team"
-    return [Membership(*row) for row in db.execute(query, (principal,))]
+    return [TeamMembership(*row) for row in db.execute(query, (principal,))]
 
 
 def rank_in(db: sqlite3.Connection, principal: str, team: str) -> Rank | None:

@@ -58,7 +58,7 @@ from raftos.state.domains.access.policy_types import (
     heir_policy,
     personal_grants,
 )
-from raftos.state.domains.access.team_types import Membership, team_data_grants, team_job_grants
+from raftos.state.domains.access.team_types import TeamMembership, team_data_grants, team_job_grants
 from raftos.state.domains.access.types import CHANGES, CLUSTER_PRINCIPAL, POLICY_ROLES
 from raftos.state.domains.access.user_types import NAMED_SECRETS, ScopeOfSecrets, SetSecretScope
 from raftos.state.limits import shown
@@ -104,7 +104,7 @@ class Subject(NamedTuple):
     name: str | None
     """The value of `{user}`."""
     withheld: tuple[str, ...] = ()
-    teams: tuple[Membership, ...] = ()
+    teams: tuple[TeamMembership, ...] = ()
 
 
 def grants_of(db: sqlite3.Connection, principal: str) -> Grants:
@@ -195,7 +195,7 @@ def _compile(db: sqlite3.Connection, subject: Subject, names: list[str]) -> Gran
     )
 
 
-def _team_policy(db: sqlite3.Connection, membership: Membership) -> AccessPolicy:
+def _team_policy(db: sqlite3.Connection, membership: TeamMembership) -> AccessPolicy:
     """Return what a membership grants: the team's names, and the policies that are attached to the team."""
     team = membership.team
     attached = [policy for name in attached_to(db, f"team:{team}") if (policy := _policy(db, name))]

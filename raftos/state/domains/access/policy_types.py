@@ -19,6 +19,7 @@ from raftos.levels import (
     TEAM_OWNERS_SINCE,
 )
 from raftos.state.command import Answers, Command, Query, described
+from raftos.state.compat.messages import reworded
 from raftos.state.domains.access.grants import Mode, canonical, check_grant, parse_resource
 from raftos.state.domains.access.limit_types import PolicyLimits
 from raftos.state.features import since
@@ -89,7 +90,13 @@ def _check_editable(name: str) -> None:
 def _check_principal(principal: str) -> None:
     check_name("principal", principal, MAX_PRINCIPAL_BYTES)
     if not principal.startswith(("user:", "team:", "token:")):
-        raise InvalidInput(f"the principal {shown(principal)} must be user:NAME, team:NAME or token:ID")
+        raise InvalidInput(
+            reworded(
+                "principal_kind",
+                "the principal {principal} must be user:NAME, team:NAME or token:ID",
+                principal=shown(principal),
+            )
+        )
 
 
 def _check_attachment(command: AttachPolicy | DetachPolicy) -> None:

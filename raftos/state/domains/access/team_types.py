@@ -214,7 +214,7 @@ class ListTeams(Query, frozen=True, tag="access.teams"):
     name: Annotated[str, described("Only the team of this name.")] = ""
 
 
-class Membership(msgspec.Struct, frozen=True):
+class TeamMembership(msgspec.Struct, frozen=True):
     team: str
     rank: Rank
 

@@ -6,10 +6,11 @@ Earlier submissions have no such columns, and are matched by decoding them.
 
 from __future__ import annotations
 
+import heapq
 import re
 import sqlite3
 from collections.abc import Collection, Generator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from typing import NamedTuple
 
 from raftos.levels import ARCHIVE_SINCE, NAMES_SINCE, OWN_NAMES_SINCE
@@ -150,7 +151,9 @@ def owned_by(numbers: Numbers) -> str:
     """An SQL condition that selects these principals' submissions, or all submissions if None."""
     if numbers is None:
         return "TRUE"
-    return f"principal IN ({', '.join(f'{number:d}' for number in numbers)}) AND principal > 0"
+    # SQLite cannot plan an empty list with a forced index, and -1 matches nothing too.
+    listed = ", ".join(f"{number:d}" for number in numbers or (-1,))
+    return f"principal IN ({listed}) AND principal > 0"
 
 
 class Candidate(NamedTuple):
@@ -172,16 +175,20 @@ def search(
     (low, high) = STATE_RANGES[query.state]
     node = getattr(query, "node", None)
     values = {**wanted, "first": first, "last": last, "low": low, "high": high, "node": node}
-    conditions = f"{owned_by(owners)} AND {_HAS_TASK if query.state or node else 'TRUE'}"
+    conditions = _HAS_TASK if query.state or node else "TRUE"
+    # One ordered scan for each owner, because SQLite would sort all rows of several before the first.
+    scopes = [owned_by(None)] if owners is None else [owned_by([number]) for number in owners]
     if isinstance(query, ListSubmissions) and query.name and not query.with_archived:
         conditions += f" AND {not_archived(db)}"
     for source in _sources(query.state, list(wanted)) if enabled_level(db) >= NAMES_SINCE else [_ANY]:
-        statement = (
-            f"SELECT id, key, kept FROM submissions {source} AND {conditions} "
+        statements = [
+            f"SELECT id, key, kept FROM submissions {source} AND {scope} AND {conditions} "
             "AND id BETWEEN :first AND :last ORDER BY id DESC"
-        )
-        with closing(db.execute(statement, values)) as rows:
-            for number, key, blob in rows:
+            for scope in scopes
+        ]
+        with ExitStack() as stack:
+            scans = [stack.enter_context(closing(db.execute(each, values))) for each in statements]
+            for number, key, blob in heapq.merge(*scans, reverse=True):
                 kept = decode_kept(blob)
                 identity = identity_of(kept, key)
                 found = {"name": identity.name, "owner": kept.owner, "kind": identity.kind}

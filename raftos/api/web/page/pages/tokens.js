@@ -30,6 +30,7 @@ function revokeQuestion(token) {
 
 function policiesOf(token, policies) {
   const principal = token.user ? `user:${token.user}` : `token:${token.parent ?? token.id}`;
+  if (policies.unconfirmed?.includes(principal)) return "unrestricted (former default)";
   if (policies.with_default.includes(principal)) return `${policies.default} (default)`;
   const attached = policies.items.filter((each) => each.principals.includes(principal));
   return attached.map((each) => each.name).join(", ");
@@ -106,7 +107,7 @@ function List({ id, isAdmin }) {
         <${Field} label="Name" name="name" required />
         <${RoleField} role="viewer" />
         <${Field} label="Lifetime in days" name="days" type="number" min="0.001" step="any" placeholder="until revoked" />
-        ${isAdmin && html`<${Field} label="Policies" name="policies" hint="Separated by commas; none for the default." />`}
+        ${isAdmin && html`<${Field} label="Policies" name="policies" hint="Separated by commas. A viewer or user needs one." />`}
       <//>`
     }`;
 }
