@@ -5,7 +5,14 @@ from tests.unit.api.restricted import client_of, run
 
 
 async def login(api, admin, name, role):
-    return client_of(api, (await admin.access.create_token(role, name=name, policies=None if role == "admin" else ["unrestricted"])).token)
+    return client_of(
+        api,
+        (
+            await admin.access.create_token(
+                role, name=name, policies=None if role == "admin" else ["unrestricted"]
+            )
+        ).token,
+    )
 
 
 async def change_everything(client, task, sequence):

@@ -9,7 +9,6 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from raftos.state.domains.access import ListTeams
 from raftos.errors import Denied, NotFound
 from raftos.levels import LEVEL
 from raftos.member.policy import table
@@ -37,7 +36,7 @@ from raftos.state.domains import (
     usage,
     volumes,
 )
-from raftos.state.domains.access import USER_ROLES, Origin, PutUser
+from raftos.state.domains.access import USER_ROLES, ListTeams, Origin, PutUser
 from raftos.state.domains.access.grants import KINDS, Grants, compile_grants
 from raftos.state.domains.tasks import Spec, Submit
 from raftos.state.domains.tasks.summaries import Summarize

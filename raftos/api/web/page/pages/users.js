@@ -20,6 +20,10 @@ export function Users({ rest: [chosen] }) {
   const users = useAnswer("access/users", {}, "poll", action.changes);
   const policies = useAnswer("access/policies", {}, "poll", action.changes).answer;
   const hasDefault = (name) => policies?.with_default.includes(`user:${name}`);
+  const defaultOf = (name) =>
+    policies.unconfirmed?.includes(`user:${name}`)
+      ? "unrestricted (former default)"
+      : `${policies.default} (default)`;
   const remove = (name) => async () => {
     await command("access/remove_user", { name });
     return `Removed ${name}. To transfer or delete what the user owned, use: raftos user rm --help`;
@@ -31,7 +35,7 @@ export function Users({ rest: [chosen] }) {
     Policies: ({ name, role }) =>
       policiesText(
         role,
-        hasDefault(name) ? `${policies.default} (default)` : attachedIn(policies, name).join(", "),
+        hasDefault(name) ? defaultOf(name) : attachedIn(policies, name).join(", "),
       ),
     Action: ({ name }) => html`<${Remove} action=${action} name=${name} remove=${remove(name)}
       question=${`Remove ${name}? This ends the user's logins and cancels the user's tasks.`} />`,
