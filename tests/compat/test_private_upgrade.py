@@ -25,9 +25,8 @@ def failed_triggers(admin, token):
     """Return the names that Prometheus's alert would get from the members."""
     lines = []
     for node in admin.status().nodes:
-        request = urllib.request.Request(
-            f"{node.endpoint}/metrics", headers={"Authorization": f"Bearer {token}"}
-        )  # noqa: S310
+        headers = {"Authorization": f"Bearer {token}"}
+        request = urllib.request.Request(f"{node.endpoint}/metrics", headers=headers)  # noqa: S310
         with urllib.request.urlopen(request, timeout=30) as response:  # noqa: S310 - loopback
             lines += response.read().decode().splitlines()
     failed = [each for each in lines if each.startswith("raftos_trigger_failed{") and each.endswith(" 1.0")]
