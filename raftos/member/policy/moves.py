@@ -13,8 +13,8 @@ from msgspec import UNSET, UnsetType
 
 from raftos.rpc.base import Identity
 from raftos.state.domains import files
-from raftos.state.domains.access import ListPolicies
-from raftos.state.domains.access.policies import list_policies, owns_path
+from raftos.state.domains.access import ListPolicies, memberships
+from raftos.state.domains.access.policies import is_personal_path, list_policies, owns_path
 from raftos.state.domains.files.spec import LeaveCopy, parts_of
 
 _FOLDERS_OF_USERS = ("home", ".jobs")
@@ -34,14 +34,16 @@ def restrict(db: sqlite3.Connection, who: Identity, command: Any) -> Any:
 
 
 def _leave_copy(db: sqlite3.Connection, who: Identity, path: str, to: str | None) -> LeaveCopy | UnsetType:
-    """Decide when a move leaves its source restorable. Never if the caller could have purged it anyway."""
-    if to is None or who.role != "user" or owns_path(db, who.principal, path):
+    """Decide when a move leaves its source restorable. Not for an operator, who could purge it anyway."""
+    if to is None or who.role != "user" or is_personal_path(db, who.principal, path):
         return UNSET
-    if owns_path(db, who.principal, to) or _write_grant(who, path) != _write_grant(who, to):
+    if is_personal_path(db, who.principal, to) or _write_grant(who, path) != _write_grant(who, to):
         return "always"
-    if _top_folder(path) != _top_folder(to) and (who.grants.restricted or _has_grant(db, _top_folder(path))):
-        return "always"
-    return "if_retention_shrinks"
+    folder = _top_folder(path)
+    if folder == _top_folder(to):
+        return "if_retention_shrinks"
+    is_exposed = who.grants.restricted or owns_path(db, who.principal, to) or _has_grant(db, folder)
+    return "always" if is_exposed else "if_retention_shrinks"
 
 
 def _write_grant(who: Identity, path: str) -> list[str]:
@@ -56,7 +58,9 @@ def _top_folder(path: str) -> str:
 
 
 def _has_grant(db: sqlite3.Connection, folder: str) -> bool:
-    """Whether a policy gives access to a folder, or to a part of it. Any name may stand for `{user}`."""
+    """Whether a team or a policy has a folder, or a part of it. Any name may stand for `{user}`."""
+    if memberships.exists(db, folder.strip("/")):
+        return True
     resource = f"files:{folder}"
     policies = list_policies(db, ListPolicies()).items
     grants = (f"{grant.removesuffix('/')}/" for each in policies for grant in each.read + each.write)

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftos.errors import NotFound, TooLarge
+from raftos.errors import Conflict, NotFound, TooLarge
 from raftos.mount.store import Store
 from raftos.state.domains import files, inodes
 from raftos.state.domains.files import trash_copy
@@ -231,5 +231,32 @@ def test_purge_of_the_source_erases_the_drafts_that_were_moved(tmp_path):
             assert await team.ann.files.retained_bytes("/home/ann") == len(DRAFT)
             assert (await team.ann.files.purge("/home/ann")).size_bytes == len(DRAFT)
             assert [each.version for each in await admin.files.log("/lab/r")] == [3, 2]
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("policy", ["personal", "unrestricted"])
+def test_owner_leaves_a_copy_only_when_a_file_leaves_the_team(tmp_path, policy):
+    async def scenario(api, admin):
+        await admin.access.put_user("ann", "user", password="secret", policies=[policy])
+        await admin.teams.create("lab", owners=["ann"])
+        async with client_of(api, (await admin.access.login("ann", "secret")).token) as ann:
+            for name, to in (("kept", "/lab/d/kept"), ("taken", "/home/ann/taken")):
+                await ann.files.put(f"/lab/{name}", b"x")
+                await ann.files.mv(f"/lab/{name}", to)
+            assert [each.path async for each in ann.files.deleted("/lab")] == ["/lab/taken"]
+
+    run(tmp_path, scenario)
+
+
+def test_moved_drafts_count_as_the_data_of_a_name(tmp_path):
+    async def scenario(_api, admin):
+        await admin.files.put("/lab/r", DRAFT)
+        await admin.files.put("/lab/r", b"clean")
+        await admin.files.mv("/lab/r", "/public/r")
+        with pytest.raises(Conflict, match="--adopt"):
+            await admin.teams.create("lab")
+        await admin.files.purge("/lab")
+        await admin.teams.create("lab")
 
     run(tmp_path, scenario)

@@ -14,7 +14,13 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftos.levels import PRIVATE_SINCE, REPLICATED_SINCE, TEAMS_SINCE, WITHHELD_INSTANCES_SINCE
+from raftos.levels import (
+    MOVED_PAST_SINCE,
+    PRIVATE_SINCE,
+    REPLICATED_SINCE,
+    TEAMS_SINCE,
+    WITHHELD_INSTANCES_SINCE,
+)
 from raftos.state.domains.files import tree
 from raftos.state.tally import enabled_level
 
@@ -30,6 +36,9 @@ _COLUMNS = {
 }
 _LIVE_ETCD_KEY = """
 SELECT 1 FROM etcd_rows WHERE key BETWEEN ? AND ? AND until = 9223372036854775807 AND version > 0
+"""
+_RETIRED = """
+SELECT 1 FROM file_versions WHERE retired_path = ?1 OR (retired_path > ?1 || '/' AND retired_path < ?1 || '0')
 """
 _IN_TRASH = """
 SELECT 1 FROM file_trash WHERE substr(path || '/', 1, length(?1)) = ?1
@@ -143,7 +152,7 @@ def count_under(
     if kind == "files":
         spot = tree.find(db, start.removesuffix("/") or "/")
         files = spot.folder.files if spot.folder else int(spot.exists)
-        return min(limit, files or int(db.execute(_IN_TRASH, (start,)).fetchone() is not None))
+        return min(limit, files or int(_has_retained_files(db, start)))
     bounds: tuple[str, str] | tuple[bytes, bytes] = (start, start + _AFTER_EVERY_NAME)
     if kind == "etcd":
         bounds = (start.encode("latin-1"), start.encode("latin-1") + b"\xff" * 8)
@@ -153,6 +162,15 @@ def count_under(
     if kind == "kv" and enabled_level(db) >= instances_since:
         total += _count_between(db, "replicated_instances", "name", bounds, limit - total)
     return total
+
+
+def _has_retained_files(db: sqlite3.Connection, folder: str) -> bool:
+    """Whether a grant on a folder gives deleted files, or old versions of files that have left it."""
+    if db.execute(_IN_TRASH, (folder,)).fetchone():
+        return True
+    if enabled_level(db) < MOVED_PAST_SINCE:
+        return False
+    return db.execute(_RETIRED, (folder.removesuffix("/"),)).fetchone() is not None
 
 
 def _count_between(

@@ -152,8 +152,14 @@ def owns_path(db: sqlite3.Connection, principal: str, path: str) -> bool:
     if (subject := subject_of(db, principal)) is None or subject.name is None:
         return False
     owned = [each.team for each in subject.teams if each.rank == "owner"]
-    if any(f"{path}/".startswith((f"/{team}/", f"/.jobs/{team}/")) for team in owned):
-        return True
+    is_of_team = any(f"{path}/".startswith((f"/{team}/", f"/.jobs/{team}/")) for team in owned)
+    return is_of_team or is_personal_path(db, principal, path)
+
+
+def is_personal_path(db: sqlite3.Connection, principal: str, path: str) -> bool:
+    """Whether a `{user}` write grant of its policies, or of `personal`, gives a principal this file path."""
+    if (subject := subject_of(db, principal)) is None or subject.name is None:
+        return False
     named = name_prefixes(db, subject.name, [PERSONAL, *effective(db, principal)], writable=True)
     own = (each for each in named if not user_names.overlaps(each, subject.withheld))
     return f"files:{path}/".startswith(tuple(own))
