@@ -26,6 +26,8 @@ from raftos.state.domains.access.team_types import (
     team_job_grants,
 )
 from raftos.state.domains.access.types import CHANGES, Origin, OriginField
+from raftos.state.domains.files import Mkdir
+from raftos.state.domains.files.apply import apply_mkdir
 from raftos.state.limits import shown
 from raftos.state.tally import enabled_level
 
@@ -106,6 +108,8 @@ def apply_create(db: sqlite3.Connection, command: CreateTeam, context: Context) 
         if rejected := _reject_user(db, owner) or memberships.reject_too_many(db, owner, (command.name,)):
             return rejected
     db.execute("INSERT INTO teams (name) VALUES (?)", (command.name,))
+    # S3 writes only to a bucket that exists. An adopted file of that name stays, so a rejection is no error.
+    apply_mkdir(db, Mkdir(f"/{command.name}"), context)
     for owner in command.owners:
         memberships.set_rank(db, f"user:{owner}", command.name, "owner", context)
     return Ok(read(db, command.name))
