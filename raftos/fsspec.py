@@ -31,7 +31,10 @@ from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
 from raftos.client import Client
 from raftos.client.core import DEFAULT_TIMEOUT_S
 from raftos.client.files import BlockingFiles, bulk_copy
+from raftos.client.files.excludes import Excludes
 from raftos.client.files.objects import FileProxy
+from raftos.client.files.own_state import without_home
+from raftos.client.files.trees import lineage
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound, Unavailable
 from raftos.state.domains.files import MAX_TARGET_BYTES, Entry, Status, is_link
 
@@ -100,6 +103,20 @@ class _Expansion(Callback):  # type: ignore[misc]
     def wrap(self, iterable: Iterable[tuple[Any, Any]]) -> Iterable[tuple[Any, Any]]:
         self.paths.extend(iterable)
         return ()
+
+
+def _without_own_state(paths: list[tuple[Any, Any]]) -> list[tuple[Any, Any]]:
+    """Drop the pairs of a recursive upload whose local path is in `RAFTOS_HOME` or a sync's marker."""
+    if not paths:
+        return paths
+    root = Path(os.path.commonpath([Path(local).absolute() for local, _ in paths]))
+    excludes = without_home(Excludes(), root)
+
+    def is_wanted(local: Any) -> bool:
+        name = "".join(f"/{part}" for part in Path(local).absolute().relative_to(root).parts)
+        return not any(excludes.match(each, is_folder=True) for each in lineage(name))
+
+    return [(local, remote) for local, remote in paths if is_wanted(local)]
 
 
 def _is_literal(local: Any) -> bool:
@@ -279,12 +296,16 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         **options: Any,
     ) -> None:
         """Upload files, the small ones concurrently. After an error, later files may have been copied."""
-        if self._is_serial(options):
-            super().put(lpath, rpath, recursive, callback, maxdepth, **options)
-            return
         expansion = _Expansion()
         super().put(lpath, rpath, recursive, expansion, maxdepth)
-        for local, remote, outcome in self._copy_in_bulk(expansion.paths, bulk_copy.put_all, callback):
+        paths = _without_own_state(expansion.paths) if recursive else expansion.paths
+        if self._is_serial(options):
+            callback.set_size(len(paths))
+            for local, remote in callback.wrap(paths):
+                with callback.branched(local, remote) as child:
+                    self.put_file(local, remote, callback=child, **options)
+            return
+        for local, remote, outcome in self._copy_in_bulk(paths, bulk_copy.put_all, callback):
             with callback.branched(local, remote) as child:
                 if outcome is None:
                     self.put_file(local, remote, callback=child)

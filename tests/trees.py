@@ -10,5 +10,9 @@ def write(files):
 
 
 def read(directory):
-    files = filter(Path.is_file, Path(directory).rglob("*"))
+    """Return the files, without those that a sync keeps for itself, such as its trash."""
+    paths = (
+        each for each in Path(directory).rglob("*") if ".raftos-sync" not in each.relative_to(directory).parts
+    )
+    files = filter(Path.is_file, paths)
     return {str(file.relative_to(directory)): file.read_text() for file in files}

@@ -6,6 +6,7 @@ import errno
 import os
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -13,7 +14,7 @@ MOUNT_TABLE = Path("/proc/self/mountinfo")
 
 
 class _Mount(NamedTuple):
-    """The first fields of a line of proc_pid_mountinfo(5)."""
+    """Some fields of a line of proc_pid_mountinfo(5)."""
 
     id: bytes
     parent: bytes
@@ -21,6 +22,8 @@ class _Mount(NamedTuple):
     root: bytes
     """The directory of the filesystem that appears at `point`."""
     point: bytes
+    kind: bytes
+    """The filesystem's type, which follows the optional fields."""
 
 
 def require_no_mount(root: str | Path, allowed: Iterable[Path] = ()) -> None:
@@ -32,7 +35,7 @@ def require_no_mount(root: str | Path, allowed: Iterable[Path] = ()) -> None:
         return
     prefix = _resolved(root) + b"/"
     exempt = set(map(_resolved, allowed))
-    for *_, point in _mounts():
+    for point in (mount.point for mount in _mounts()):
         if (point + b"/").startswith(prefix) and point not in exempt:
             raise OSError(errno.EBUSY, f"{os.fsdecode(point)} is a mount point; unmount it")
 
@@ -41,6 +44,16 @@ def mount_points() -> set[bytes]:
     """Return the mount points, except of directories that are bound onto themselves. Raises OSError."""
     mounts = {mount.id: mount for mount in _mounts()}
     return {mount.point for mount in mounts.values() if not _is_self_bound(mount, mounts.get(mount.parent))}
+
+
+def filesystem_type(path: str | Path) -> str:
+    """Return the type of the filesystem at a path, such as `ext4`; empty if the system does not say."""
+    wanted = _resolved(path) + b"/"
+    with suppress(OSError):  # Only Linux has the table.
+        above = [mount for mount in _mounts() if wanted.startswith(mount.point.rstrip(b"/") + b"/")]
+        if above:  # Of several at one point, the last covers the others.
+            return os.fsdecode(max(reversed(above), key=lambda mount: len(mount.point)).kind)
+    return ""
 
 
 def _is_self_bound(mount: _Mount, parent: _Mount | None) -> bool:
@@ -52,7 +65,13 @@ def _is_self_bound(mount: _Mount, parent: _Mount | None) -> bool:
 
 def _mounts() -> list[_Mount]:
     lines = MOUNT_TABLE.read_bytes().split(b"\n")[:-1]
-    return [_Mount(*map(_unescaped, line.split(b" ")[: len(_Mount._fields)])) for line in lines]
+    return list(map(_parse, lines))
+
+
+def _parse(line: bytes) -> _Mount:
+    mount_id, parent, device, root, point = line.split(b" ")[:5]
+    kind = line.partition(b" - ")[2].partition(b" ")[0]
+    return _Mount(mount_id, parent, device, _unescaped(root), _unescaped(point), kind)
 
 
 def _unescaped(field: bytes) -> bytes:

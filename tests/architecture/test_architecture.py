@@ -48,7 +48,7 @@ DOMAIN_FILES = (
     "bundle_types", "copy_types", "multipart_types", "grants", "limit_types", "policy_types", "purge_types",
     "types",
     "removal", "user_types", "rotation_types", "team_types", "memberships",
-    "stages", "rows", "principals", "records", "tree", "names", "policies", "limits",
+    "stages", "rows", "principals", "records", "tree", "bucket_retention", "names", "policies", "limits",
     "creators", "activity", "rotation", "former_tokens", "users",
     "tokens", "teams", "team_tokens", "team_work",
     "chunk_sizes", "contents", "checksums", "history", "charges", "subfolders", "gaps", "moves",

@@ -38,7 +38,11 @@ MAX_PATTERNS_BYTES = 1 << 20
 @click.argument("destination", shell_complete=transfer_paths)
 @click.option("--down", is_flag=True, help="Download: SOURCE is in the cluster, and DESTINATION is local.")
 @click.option("--both", is_flag=True, help="Carry edits, new files and deletions both ways. SOURCE is local.")
-@click.option("--watch", is_flag=True, help="Keep running, and sync each change. Needs the extra `watch`.")
+@click.option(
+    "--watch",
+    is_flag=True,
+    help="Keep running, and sync each change. Outside Linux, it needs the extra `watch`.",
+)
 @click.option(
     "--force",
     is_flag=True,
@@ -66,6 +70,7 @@ MAX_PATTERNS_BYTES = 1 << 20
     help="Read exclude patterns from FILE, one per line; - is stdin.",
 )
 @click.option("-u", "--update", is_flag=True, help="Keep files that are newer in DESTINATION.")
+@click.option("--no-trash", is_flag=True, help="Do not keep the local files that are replaced or deleted.")
 @links_option
 @click.option("-n", "--dry-run", is_flag=True, help="List the changes without making them.")
 @pass_invocation
@@ -87,15 +92,18 @@ def sync(
     both: bool = False,
     watch: bool = False,
     force: bool = False,
+    no_trash: bool = False,
 ) -> None:
     """Upload changes in a directory, download them, or do both.
 
     A file that changed in DESTINATION since the last sync stays and is reported, with exit code 1. With
-    --both, a file that both sides changed gets a conflict copy, also with exit code 1.
+    --both, a file that both sides changed gets a conflict copy, also with exit code 1. Local files that
+    are replaced or deleted go to a trash for up to 30 days, and those that are open for writing stay.
 
     Modes, modification times and empty directories are kept. Special files, unreadable directories and
-    names that cannot be stored are skipped and reported, with exit code 1. Without --links, so are links that
-    are broken or lead to a folder or out of the tree. Nothing at or beneath their paths is deleted.
+    names that cannot be stored are skipped and reported, with exit code 1. Without --links, so are links,
+    except that a one-way upload follows those to files in the tree. Nothing at or beneath a skipped path is
+    deleted.
     """
     local, folder = (destination, source) if down else (source, destination)
     if both and (down or update):
@@ -116,6 +124,7 @@ def sync(
         "links": links,
         "update": update,
         "max_delete": max_delete,
+        "trash": not no_trash,
     }
     logging.getLogger("raftos.client.files.dir_sync").handlers = [_Reports(run)]
     summary = partial(_summary, down=down, both=both, dry_run=dry_run)
@@ -123,6 +132,7 @@ def sync(
         with run.client() as client:
             for done in client.files.sync_watch(local, remote(folder), **options):
                 run.output.line(done, partial(summary, done))
+                _say_trash(run, done)
                 for problem in _problems(done):
                     run.report(problem)
         return
@@ -133,6 +143,7 @@ def sync(
 
 def _report(run: Invocation, done: Synced, summary: Callable[[], str]) -> None:
     run.output.data(done, summary)
+    _say_trash(run, done)
     if not done.recorded:
         run.output.warn("RAFTOS_HOME is not writable, so the sync cannot notice changes in the destination")
     for path in done.vanished:
@@ -140,6 +151,11 @@ def _report(run: Invocation, done: Synced, summary: Callable[[], str]) -> None:
     fail_with(run, _problems(done))
     if done.conflicts:
         raise click.exceptions.Exit(1)
+
+
+def _say_trash(run: Invocation, done: Synced) -> None:
+    for directory in done.trash:
+        run.output.say(f"The local files that were replaced or deleted are in {directory}")
 
 
 class _Reports(logging.Handler):

@@ -214,8 +214,9 @@ def _validate(located: Iterable[tuple[str, TxnPut]]) -> dict[str, TxnPut]:
 def _walk(root: Path, exclude: Sequence[str]) -> Iterator[Path]:
     """Yield every non-directory under `root` that is not excluded, in sorted order. Follows no links."""
     from raftos.client.files.excludes import Excludes
+    from raftos.client.files.own_state import without_home
 
-    excludes = Excludes(exclude)
+    excludes = without_home(Excludes(exclude), root)
     pending = [root]
     while pending:
         path = pending.pop()

@@ -11,6 +11,8 @@ from raftos.state.domains.files import LINK_HEADER, MAX_MTIME_NS, MODE_BITS, Att
 
 RESOLUTION_NS = 100
 """NTFS stores times in these steps."""
+FAT_RESOLUTION_NS = 2 * 10**9
+"""FAT stores times in these steps."""
 
 
 def metadata_of(headers: Mapping[str, str]) -> dict[str, str]:
@@ -34,13 +36,13 @@ def attributes_of(status: os.stat_result) -> Attributes:
     return Attributes(None if IS_WINDOWS else status.st_mode & MODE_BITS, mtime_ns)
 
 
-def is_outdated(actual: Attributes, wanted: Attributes) -> bool:
+def is_outdated(actual: Attributes, wanted: Attributes, resolution_ns: int = RESOLUTION_NS) -> bool:
     """Whether a mode or modification time that is wanted differs from the actual one."""
     if not IS_WINDOWS and wanted.mode not in {None, actual.mode}:
         return True
     if wanted.mtime_ns is None:
         return False
-    return actual.mtime_ns is None or abs(actual.mtime_ns - wanted.mtime_ns) >= RESOLUTION_NS
+    return actual.mtime_ns is None or abs(actual.mtime_ns - wanted.mtime_ns) >= resolution_ns
 
 
 def restore(path: Path, wanted: Attributes) -> None:

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import os
+import re
 import time
 
 STEM_BYTES = 200
-"""Leaves room for the suffix in a name of 255 bytes."""
+"""Leaves room for the mark and the extension in a name of 255 bytes."""
+_EXTENSION = re.compile(r"(?<=.)(\.tar)?\.[0-9A-Za-z_+-]{1,16}\Z")
 
 
 def conflict_name(name: str) -> str:
-    """Return `NAME.conflict-TIME-ID`."""
-    stem = name.encode()[:STEM_BYTES].decode(errors="ignore")
-    return f"{stem}.conflict-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}-{os.urandom(2).hex()}"
+    """Return `STEM.conflict-TIME-ID.EXTENSION`, which programs and patterns treat as they do the original."""
+    found = _EXTENSION.search(name)
+    extension = found[0] if found else ""
+    stem = name.removesuffix(extension).encode()[:STEM_BYTES].decode(errors="ignore")
+    now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+    return f"{stem}.conflict-{now}-{os.urandom(2).hex()}{extension}"

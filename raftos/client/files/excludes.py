@@ -7,6 +7,10 @@ from collections.abc import Sequence
 
 from raftos.errors import InvalidInput
 
+SYNC_FOLDER = ".raftos-sync"
+"""The state of a two-way sync. It never travels, in either direction, whatever the patterns say."""
+_SYNC_SUFFIX = f"/{SYNC_FOLDER}"
+
 _PART = re.compile(r"\\.|\*+|\[[!^]?+\]?+(?:\[:\w+:\]|\\.|[^\]])*\]|.", re.DOTALL)
 _MEMBER = re.compile(r"(\[:\w+:\])|\\?(.)(?:-\\?(.))?", re.DOTALL)
 _CLASSES = {
@@ -37,17 +41,17 @@ class Excludes:
             (each[0] == "-", *_compile(form)) for each in signed for form in _expand(each[2:]) if form
         ]
 
-    def without(self, name: str | None) -> Excludes:
-        """Also exclude the entry with exactly this name, if any, whatever the patterns say."""
-        if name is not None:
-            self._rules.insert(0, (True, re.compile(rf"^{re.escape(name)}\Z"), False))
-        return self
+    def without(self, name: str) -> None:
+        """Also exclude the entry with exactly this name, whatever the patterns say."""
+        self._rules.insert(0, (True, re.compile(rf"^{re.escape(name)}\Z"), False))
 
     def match(self, name: str, *, is_folder: bool) -> bool:
         """Whether an entry is excluded.
 
         `name` starts with a slash, at the synced directory. Its parents are not checked.
         """
+        if name.lower().endswith(_SYNC_SUFFIX):  # Some filesystems ignore case.
+            return True
         for excludes, rule, only_folders in self._rules:
             if (is_folder or not only_folders) and rule.search(name):
                 return excludes

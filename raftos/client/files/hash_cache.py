@@ -1,51 +1,54 @@
 """Remembers what local files contain, so that a sync does not read an unchanged tree again.
 
-An entry holds while the file's inode, size, mtime and ctime are unchanged. A program can set the mtime, but
-not the ctime. A missing or damaged cache only costs time.
+An entry holds while the file's name, inode, size, mtime and ctime are unchanged. A program can set the mtime,
+but not the ctime. A missing or damaged cache only costs time.
 """
 
 from __future__ import annotations
 
 import os
+import struct
 import time
+import zlib
+from collections.abc import Iterator
 from contextlib import suppress
-from hashlib import sha256
+from hashlib import blake2b, sha256
 from pathlib import Path
-
-import msgspec
 
 from raftos.client.files.change_guard import RECENT_NS
 from raftos.common.home import home
 from raftos.common.portable import IS_WINDOWS
 
-_decode = msgspec.msgpack.Decoder(dict[str, tuple[str, str]]).decode
+SIGNATURE_BYTES = 15
+"""The most that fits into 48 bytes of Python's memory."""
+_ENTRY = struct.Struct(f"{SIGNATURE_BYTES}s32s")
+"""A signature and a SHA-256. The file has these, and then their CRC-32."""
+_CRC_BYTES = 4
 
 
-def signature_of(status: os.stat_result, now_ns: int) -> str:
-    """Return a text that changes whenever a local file does.
+def signature_of(name: str, status: os.stat_result, now_ns: int) -> bytes:
+    """Return a value that changes whenever a local file does, unless the file is open for writing now.
 
     It is empty if a change could go unnoticed: within the resolution of file times, or without a ctime.
     """
     if IS_WINDOWS or now_ns - status.st_ctime_ns < 2 * RECENT_NS:
-        return ""
-    return f"{status.st_ino} {status.st_size} {status.st_mtime_ns} {status.st_ctime_ns}"
+        return b""
+    text = f"{status.st_ino} {status.st_size} {status.st_mtime_ns} {status.st_ctime_ns} {name}"
+    return blake2b(text.encode("utf-8", "surrogatepass"), digest_size=SIGNATURE_BYTES).digest()
+
+
+def cache_folder() -> Path:
+    return home() / "sync"
 
 
 def cache_file(directory: Path) -> Path:
     """Return the file of a directory's cache. The names of its lock and its records start alike."""
-    return home() / "sync" / sha256(os.fsencode(directory.resolve())).hexdigest()[:32]
+    return cache_folder() / sha256(os.fsencode(directory.resolve())).hexdigest()[:32]
 
 
 def make_cache_folder() -> None:
     home().mkdir(0o700, parents=True, exist_ok=True)
-    (home() / "sync").mkdir(0o700, exist_ok=True)
-
-
-def cache_folder_in(directory: Path) -> str | None:
-    """Return the name that the folder of caches has in a directory, if it is inside. Each sync changes it."""
-    with suppress(ValueError):
-        return f"/{(home() / 'sync').resolve().relative_to(directory.resolve()).as_posix()}"
-    return None
+    cache_folder().mkdir(0o700, exist_ok=True)
 
 
 class HashCache:
@@ -53,34 +56,49 @@ class HashCache:
 
     def __init__(self, directory: Path | None) -> None:
         self._file = None if directory is None else cache_file(directory)
-        self._old: dict[str, tuple[str, str]] = {}
-        self._new: dict[str, tuple[str, str]] = {}
+        self._used = bytearray()
+        """The entries that this run has found or added."""
+        self._has_changed = False
+
+    def find(self, names: dict[bytes, str]) -> Iterator[tuple[str, str]]:
+        """Yield the name and digest of each known file, and take it out of `names`, by signature. Blocks."""
+        for signature, digest in _ENTRY.iter_unpack(self._read()):
+            name = names.pop(signature, None)
+            if name is None:
+                self._has_changed = True
+            else:
+                self._used += signature + digest
+                yield name, digest.hex()
+
+    def _read(self) -> memoryview:
         if self._file is not None:
-            with suppress(OSError, ValueError):
-                self._old = _decode(self._file.read_bytes())
+            with suppress(OSError):
+                content = memoryview(self._file.read_bytes())
+                entries = content[:-_CRC_BYTES]
+                if _crc_of(entries) == content[-_CRC_BYTES:]:
+                    return entries
+        return memoryview(b"")
 
-    def get(self, name: str, signature: str) -> str:
-        """Return the content's digest; empty if it is unknown."""
-        known, digest = self._old.get(name, ("", ""))
-        if not signature or known != signature:
-            return ""
-        self._new[name] = (signature, digest)
-        return digest
-
-    def put(self, name: str, signature: str, digest: str) -> None:
+    def put(self, signature: bytes, digest: str) -> None:
         """Cache a file's digest, unless it or the signature is empty."""
         if signature and digest:
-            self._new[name] = (signature, digest)
+            self._used += signature + bytes.fromhex(digest)
+            self._has_changed = True
 
     def save(self) -> None:
         """Write the entries that this run used to disk. Errors are ignored."""
-        if self._file is None or self._new == self._old:
+        if self._file is None or not self._has_changed:
             return
         part = self._file.with_suffix(f".{os.getpid()}-{time.monotonic_ns()}")
-        with suppress(OSError, UnicodeError):
+        entries = bytes(self._used)
+        with suppress(OSError):
             make_cache_folder()
             try:
-                part.write_bytes(msgspec.msgpack.encode(self._new))
+                part.write_bytes(entries + _crc_of(entries))
                 part.replace(self._file)
             finally:
                 part.unlink(missing_ok=True)
+
+
+def _crc_of(entries: bytes | memoryview) -> bytes:
+    return zlib.crc32(entries).to_bytes(_CRC_BYTES)

@@ -10,6 +10,7 @@ import os
 import re
 import sys
 import unicodedata
+from collections.abc import Collection
 from pathlib import Path
 
 _FORBIDDEN = re.compile(r'[\\:*?"<>|\x00-\x1f]')
@@ -19,10 +20,12 @@ _DEVICE = re.compile(r"(CON|PRN|AUX|NUL|CONIN\$|CONOUT\$|(COM|LPT)[0-9¹²³]) *
 class LocalNames:
     """The names that one download creates in a directory. Their parts are separated by slashes."""
 
-    def __init__(self, platform: str = sys.platform) -> None:
+    def __init__(self, platform: str = sys.platform, *, caseless: Collection[str] = ()) -> None:
+        """`caseless` has the names below which a filesystem ignores case, on any platform."""
+        self._caseless = sorted(caseless)
         self._platform = platform
         self._taken: dict[str, str] = {}
-        self.has_limits = platform in {"win32", "darwin"}
+        self.has_limits = platform in {"win32", "darwin"} or bool(caseless)
 
     def key(self, name: str) -> str:
         """Return a name in the form in which this system compares it.
@@ -31,7 +34,12 @@ class LocalNames:
         """
         if self._platform == "darwin":
             return unicodedata.normalize("NFD", name).casefold()
-        return name.upper() if self._platform == "win32" else name
+        if self._platform == "win32":
+            return name.upper()
+        for top in self._caseless:
+            if name.startswith(f"{top}/"):
+                return top + name.removeprefix(top).lower()
+        return name
 
     def reserve(self, name: str) -> str | None:
         """Reserve a name and its parents, or return the reason why it cannot be stored."""

@@ -21,9 +21,15 @@ class Staging:
     """Temporary files that `commit` syncs together and renames. `close` deletes the others, on any thread.
 
     `check` gets a temporary file and its target just before the rename, and raises Conflict to prevent it.
+    `keeps_mode` says whether a target's filesystem can store a mode.
     """
 
-    def __init__(self, check: Callable[[Path, Path], None] | None = None) -> None:
+    def __init__(
+        self,
+        check: Callable[[Path, Path], None] | None = None,
+        keeps_mode: Callable[[Path], bool] = lambda _target: True,
+    ) -> None:
+        self._keeps_mode = keeps_mode
         self._check = check
         self._parts: dict[Path, tuple[Path, Path, Attributes | None]] = {}
         self.committed: set[Path] = set()
@@ -40,6 +46,8 @@ class Staging:
             self.committed.add(target)
             return
         given = target
+        if attributes is not None and not self._keeps_mode(target):
+            attributes = Attributes(None, attributes.mtime_ns)
         # Replace a symlink's target, not the link.
         target = Path(os.path.realpath(target)) if target.is_symlink() else target.absolute()
         part = new_part(target)

@@ -19,6 +19,8 @@ from functools import partial
 from pathlib import Path
 from typing import IO
 
+from raftos.client.files.excludes import Excludes
+from raftos.client.files.own_state import without_home
 from raftos.client.machines import collect
 from raftos.client.sessions.streams import WRITE_BYTES
 from raftos.common.durable import sync_paths
@@ -146,11 +148,14 @@ async def _piped(work: Callable[[IO[bytes]], None]) -> AsyncIterator[socket.sock
 
 def _pack(source: Path, file: IO[bytes]) -> None:
     """Write a file or tree to a tar stream as `item`, followed by the marker `complete`."""
+    excludes = without_home(Excludes(), source, prefix="/item")
     try:
         with tarfile.open(fileobj=file, mode="w|", format=tarfile.GNU_FORMAT) as archive:
             left = [(source.resolve(), "item")]
             while left:
                 path, name = left.pop()
+                if excludes.match(f"/{name}", is_folder=path.is_dir()):
+                    continue
                 if not (path.is_symlink() or path.is_file() or path.is_dir()):
                     raise _special(path)
                 archive.add(path, name, recursive=False)

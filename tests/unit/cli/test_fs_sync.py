@@ -72,7 +72,7 @@ def test_conflict_leaves_a_copy_on_both_sides(sync):
     sync("--both ann /proj")
     assert "local  send   plan.md" in sync("--both -n bob /proj", 1).stdout
     assert read("bob") == FILES | {"plan.md": "by bob"}
-    [copy] = re.findall(r"plan\.md\.conflict-\d{8}T\d{6}Z-\w{4}", sync("--both bob /proj", 1).stderr)
+    [copy] = re.findall(r"plan\.conflict-\d{8}T\d{6}Z-\w{4}\.md", sync("--both bob /proj", 1).stderr)
     settle(sync)
     assert read("ann") == read("bob") == FILES | {"plan.md": "by ann", copy: "by bob"}
 

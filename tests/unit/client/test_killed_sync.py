@@ -61,7 +61,8 @@ def state_of(directory):
             each.is_file() and each.read_text(),
         )
         for each in Path(directory).rglob("*")
-        if each.suffix != ".part"  # A sync deletes them only once their process has ended.
+        if ".raftos-sync" not in each.parts
+        and each.suffix != ".part"  # A sync deletes them only once their process has ended.
     }
 
 

@@ -64,7 +64,7 @@ def test_local_edit_during_a_sync_stays(synced, monkeypatch, is_deleted):
         for path in ("/d/A", "/d/b"):
             await fs.put(path, b"theirs")
         after_planning(monkeypatch, edit)
-        with pytest.raises(Conflict, match=r"^[^;]*'local/a' changed during the sync[^;]*;[^;]*$"):
+        with pytest.raises(Conflict, match=r"^[^;]*'local/a' changed during the sync[^']*$"):
             await fs.sync("local", "/d", both=True)
         assert read("local") == FILES | {"a": "z", "A": "theirs", "b": "theirs"}
 
@@ -140,7 +140,7 @@ def test_full_disk_loses_nothing(synced, monkeypatch):
 )
 def test_damaged_record_counts_as_none(synced, damage):
     async def scenario(_api, fs):
-        [record] = home().glob("sync/*.record")
+        [record] = Path("local").glob(".raftos-sync/*.record")
         damage(record)
         Path("local/a").unlink()
         await fs.rm("/d/b")
@@ -243,7 +243,10 @@ def test_only_one_way_syncs_work_without_a_writable_home(synced, monkeypatch):
         monkeypatch.setenv("RAFTOS_HOME", os.devnull)
         write({"local/a": "new", "copy/a": "old"})
         assert not (await fs.sync("local", "/d")).recorded
-        await fs.sync("copy", "/d", down=True)
+        with pytest.raises(RaftosError, match="--no-trash"):
+            await fs.sync("copy", "/d", down=True)
+        assert read("copy") == FILES | {"a": "old"}
+        await fs.sync("copy", "/d", down=True, trash=False)
         assert read("copy") == FILES | {"a": "new"}
         with pytest.raises(RaftosError, match="RAFTOS_HOME"):
             await fs.sync("local", "/d", both=True)
@@ -326,7 +329,7 @@ def test_private_directory_stays_private_after_an_interrupted_upload(synced, mon
         write({"local/private/key": "secret"})
         Path("local/private").chmod(0o700)
         with monkeypatch.context() as patch:
-            patch.setattr(transfers.SyncUpload, "_put_many", die)
+            patch.setattr(transfers.SyncUpload, "_transfer", die)
             with pytest.raises(Killed):
                 await fs.sync("local", "/d", both=True)
         await fs.sync("local", "/d", both=True)

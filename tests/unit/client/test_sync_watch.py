@@ -3,6 +3,7 @@
 # ruff: noqa: ASYNC240 - the test is the user, who edits files between the calls
 
 import asyncio
+import errno
 import os
 import shutil
 from contextlib import aclosing, asynccontextmanager, suppress
@@ -10,10 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from raftos.client.files.dir_sync import engine, watch
+from raftos.client.files.dir_sync import disks, engine, watch
 from raftos.errors import InvalidInput, NoQuorum
 from tests.trees import read, write
 from tests.unit.api.restricted import run
+from tests.unit.client.sync_history import Past
 from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
@@ -153,3 +155,73 @@ def test_conflict_before_an_outage_is_reported(tmp_path, monkeypatch):
             assert not (await anext(results)).conflicts
 
     run(tmp_path, scenario)
+
+
+def test_file_that_keeps_growing_is_sent(tmp_path, monkeypatch):
+    monkeypatch.setattr(watch, "QUIET_S", 3600)
+    monkeypatch.setattr(watch, "BUSY_S", 0.3)
+
+    def grow():
+        with Path("ann/a").open("a") as log:
+            log.write("line\n")
+        return Path("bob/a").exists()
+
+    async def scenario(_api, client):
+        async with watching(client.files, "ann"), watching(client.files, "bob", down=True):
+            await until(grow)
+
+    run(tmp_path, scenario)
+
+
+def test_download_replaces_a_file_once_it_is_closed(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(watch, "BUSY_S", 0.3)
+
+    async def scenario(_api, client):
+        await client.files.sync("ann", "/d")
+        await client.files.put("/d/a", b"theirs")
+        with Path("ann/a").open("a") as log:  # noqa: ASYNC230
+            async with watching(client.files, "ann", down=True):
+                assert "open for writing" in caplog.text
+                log.close()
+                await until(lambda: Path("ann/a").read_text() == "theirs")
+
+    run(tmp_path, scenario)
+
+
+def test_recovery_ends_a_two_way_watch(tmp_path, monkeypatch):
+    past = Past(monkeypatch)
+
+    async def scenario(_api, client):
+        await client.files.sync("ann", "/d")
+        async with watching(client.files, "ann", both=True) as task:
+            past.recoveries += 1
+            await client.files.rm("/d/a")
+            await until(task.done)
+            assert isinstance(task.exception(), InvalidInput)
+        assert Path("ann/a").exists()
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("cause", ["max_user_watches", "nfs4"])
+def test_watch_says_that_it_is_polling(tmp_path, monkeypatch, caplog, cause):
+    def at_limit(*_arguments):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    monkeypatch.setattr(watch, "POLL_S", 0.2)
+    monkeypatch.setattr(watch, "IDLE_FACTOR", 0)
+    if cause == "nfs4":
+        monkeypatch.setattr(disks, "filesystem_type", lambda _path: cause)
+        monkeypatch.setattr(watch.Watch, "_note_local", lambda *_: None)
+    else:
+        monkeypatch.setattr("inotify_simple.INotify.add_watch", at_limit)
+
+    async def scenario(_api, client):
+        async with watching(client.files, "ann"), watching(client.files, "bob", down=True):
+            for text in ("1", "2"):
+                write({"ann/sub/b": text})
+                await until(lambda: has("bob", read("ann")))
+
+    run(tmp_path, scenario)
+    [message] = [each for each in caplog.messages if "polled" in each]
+    assert cause in message

@@ -58,19 +58,21 @@ class Comparison:
     """The fingerprints of both sides, and a copy of the record, by name."""
 
     def __init__(self, listing: Listing, seen: dict[str, Seen]) -> None:
-        self._listing = listing
+        self.listing = listing
         self.seen = dict(seen)
         self.local: dict[str, str] = {}
         self.stored = {name: fingerprint_of(entry) for name, entry in listing.stored.nodes.items()}
 
     async def complete(self, core: Core, cache: HashCache, *, is_mirror: bool) -> None:
         """Fingerprint the local side, and resolve what an interrupted sync has left in the record."""
-        listing = self._listing
+        listing = self.listing
+        await asyncio.to_thread(self._look_up, cache)
         unread = []
         for name, entry in listing.local.nodes.items():
-            digest = "" if entry.is_folder else cache.get(name, entry.signature)
-            self.local[name] = digest or fingerprint_of(entry)
-            if not (digest or entry.is_folder or entry.is_link) and self._needs_digest(name, is_mirror):
+            if name in self.local:
+                continue
+            self.local[name] = fingerprint_of(entry)
+            if not (entry.is_folder or entry.is_link) and self._needs_digest(name, is_mirror):
                 unread.append(name)
         await self._hash(unread, cache)
         for name, seen in self.seen.items():
@@ -82,9 +84,19 @@ class Comparison:
             if not (entry.sha256 or entry.is_folder):
                 await self._compare_multipart(core, name)
 
+    def _look_up(self, cache: HashCache) -> None:
+        """Take the digests that the cache has. Blocks."""
+        names = {entry.signature: name for name, entry in self.listing.local.nodes.items() if entry.signature}
+        for name, digest in cache.find(names):
+            self._set_digest(name, digest)
+
+    def _set_digest(self, name: str, digest: str) -> None:
+        stored = self.stored.get(name)
+        self.local[name] = stored if stored == digest else digest  # One copy of the text saves memory.
+
     def _resolve(self, name: str, seen: Seen) -> Seen:
         is_local = seen.changing == "local"
-        entry = (self._listing.local if is_local else self._listing.stored).nodes.get(name)
+        entry = (self.listing.local if is_local else self.listing.stored).nodes.get(name)
         return resolve_intent(
             seen,
             (self.local if is_local else self.stored).get(name, ABSENT),
@@ -94,7 +106,7 @@ class Comparison:
         )
 
     def _needs_digest(self, name: str, is_mirror: bool) -> bool:
-        listing = self._listing
+        listing = self.listing
         size_bytes = listing.local.nodes[name].size_bytes
         stored = listing.stored.nodes.get(name)
         if name in listing.unsettled:
@@ -108,13 +120,14 @@ class Comparison:
         return size_bytes < SMALL_BYTES or has_recorded_digest or seen.changing == "local"
 
     async def _hash(self, names: Sequence[str], cache: HashCache) -> None:
-        nodes = self._listing.local.nodes
+        nodes = self.listing.local.nodes
 
         def read(batch: Sequence[str]) -> None:
             for name in batch:
-                if digest := sha256_of(self._listing.local_path(name)):
-                    cache.put(name, nodes[name].signature, digest)
-                    self.local[name] = digest
+                self.listing.check_open(name)  # A later writer changes the times.
+                if digest := sha256_of(self.listing.local_path(name)):
+                    cache.put(nodes[name].signature, digest)
+                    self._set_digest(name, digest)
 
         small = [name for name in names if nodes[name].size_bytes < SMALL_BYTES]
         large = [name for name in names if nodes[name].size_bytes >= SMALL_BYTES]
@@ -125,7 +138,7 @@ class Comparison:
 
     async def _compare_multipart(self, core: Core, name: str) -> None:
         """Record a stored file without a SHA-256 as synced, if the local one has its chunks."""
-        listing = self._listing
+        listing = self.listing
         ours = listing.local.nodes.get(name)
         if ours is None or ours.is_folder or ours.is_link:
             return

@@ -29,6 +29,7 @@ class Seen(msgspec.Struct, frozen=True, gc=False):
     With only one fingerprint, a one-way sync has accepted that entry as its own to replace or delete.
     `changing` is the side that a sync was about to change to `intended` and `intended_mode`.
     `replaced` is the version or stamp of the file that was there.
+    `is_downloaded` says that the entry has work from the cluster, and lasts until a forced upload.
     """
 
     local: str = ABSENT
@@ -38,6 +39,7 @@ class Seen(msgspec.Struct, frozen=True, gc=False):
     intended: str = ABSENT
     intended_mode: int | None = None
     replaced: str = ""
+    is_downloaded: bool = False
 
     @property
     def is_common(self) -> bool:

@@ -11,36 +11,49 @@ import asyncio
 import logging
 import os
 import stat
-from collections.abc import Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Container, Sequence
+from contextlib import AsyncExitStack, nullcontext, suppress
+from pathlib import Path
 
 import msgspec
 
 from raftos.client.core import Core
-from raftos.client.files.conflict_names import conflict_name
+from raftos.client.files.dir_sync import trust
 from raftos.client.files.dir_sync.comparison import Comparison, version_of
+from raftos.client.files.dir_sync.conflicts import name_copies, rename_to_copies
 from raftos.client.files.dir_sync.decision import ABSENT, FOLDER, UNSEEN, Seen, accept_destination
+from raftos.client.files.dir_sync.disks import mounts_around
 from raftos.client.files.dir_sync.listing import Listing, Scope, list_sides
-from raftos.client.files.dir_sync.place import Place, name_of, place_of, unmounted
+from raftos.client.files.dir_sync.marker import is_marked, mark
+from raftos.client.files.dir_sync.place import (
+    Place,
+    Site,
+    recorded_tops,
+    with_disks,
+)
 from raftos.client.files.dir_sync.plan import Plan, Work
 from raftos.client.files.dir_sync.record import Record, is_unrecordable, locked
 from raftos.client.files.dir_sync.transfers import SyncDownload, SyncUpload
-from raftos.client.files.dir_sync.types import ConflictCopy, Options, Side, Skipped, Synced
-from raftos.client.files.hash_cache import HashCache
+from raftos.client.files.dir_sync.trash import Trash
+from raftos.client.files.dir_sync.trust import Cause, Doubt
+from raftos.client.files.dir_sync.types import ConflictCopy, Options, Skipped, Synced
+from raftos.client.files.excludes import SYNC_FOLDER
+from raftos.client.files.hash_cache import HashCache, cache_folder
 from raftos.client.files.remote import RemoteFiles
 from raftos.client.files.salvage import may_lack_contents, resend
 from raftos.client.files.sender import Sender
 from raftos.client.files.tree_copy import BATCH, parents_of
-from raftos.client.files.trees import TreeEntry, batches, is_within, lineage
+from raftos.client.files.trees import TreeEntry, batches
 from raftos.client.files.upload import Progress
 from raftos.common.wording import first_messages
-from raftos.errors import Denied, InvalidInput, RaftosError, error_for
+from raftos.errors import Conflict, Denied, RaftosError, error_for
 from raftos.rpc.cluster import MEMBERS, ShowMembers
 from raftos.state.domains.files import Attributes
+from raftos.state.domains.inodes import LocatedInode, LookupInode
 
 SHOWN_ERRORS = 10
 CHANGED = "it changed in the destination since the last sync; --force overrides that, and --both keeps both"
-RESTORED = "the last sync was with another cluster, or this one has been restored"
+OPEN = "a program has it open for writing, so it was neither replaced nor deleted; close it, and sync again"
 
 log = logging.getLogger("raftos.client.files.dir_sync")
 
@@ -63,8 +76,10 @@ async def synchronize(
         sync.mark_reported()
     if sync.errors:
         error = combined(sync.errors)
-        # The caller gets no result, so the error has to name the conflict copies.
-        message = "; ".join([error.message, *map(_describe, done.conflicts)])
+        # The caller gets no result, so the error has to name the conflict copies and the trash.
+        message = "; ".join(
+            [error.message, *map(_describe, done.conflicts), *map(describe_trash, done.trash)]
+        )
         raise error_for(error.code, message, error.leader)
     return done
 
@@ -76,6 +91,10 @@ def combined(errors: Sequence[RaftosError]) -> RaftosError:
 
 def _describe(conflict: ConflictCopy) -> str:
     return f"both sides changed {conflict.path!r}; the local version is {conflict.copy!r}"
+
+
+def describe_trash(directory: str) -> str:
+    return f"the local files that were replaced or deleted are in {directory}"
 
 
 def log_problems(done: Synced) -> None:
@@ -93,9 +112,13 @@ class Sync:
     """One run. The caller holds the directory's lock, reports `errors`, and then calls `mark_reported`."""
 
     _listing: Listing
+    """Both sides. It follows the renames and deletions that this run makes."""
     _record: Record
+    """Its `place` is the recorded one until all checks have passed, and then the present one."""
+    _site: Site
     _cache: HashCache
     _compared: Comparison
+    """Its `seen` is what the plan is made from: `_recorded`, without intents and what is distrusted."""
 
     def __init__(
         self,
@@ -115,77 +138,147 @@ class Sync:
         self._upload = SyncUpload(*places, links=options.links)
         self._download = SyncDownload(*places, links=options.links)
         self.errors: list[RaftosError] = []
+        """The failures of both transfers. After the first, nothing is deleted."""
         self._upload.errors = self.errors
         self._download.errors = self.errors
         self._recorded: dict[str, Seen] = {}
-        self._is_restored = False
+        """The scope's entries, exactly as the record's file has them. Only `_save` changes them."""
         self._saved_place: Place | None = None
+        """Likewise for the place."""
+        self._history: int | None = None
+        """The cluster's, from before the listing."""
+        self._lost: Cause | None = None
+        """Why there is no usable record, although this is not the first sync."""
+        self._forgotten: dict[str, Cause] = {}
+        """The entries that have lost their record in this run, because a side is not the recorded one."""
         self._conflicts: list[ConflictCopy] = []
-        self.unsettled: set[str] = set()
-        """The local files that were left out because they are being written."""
+        """The copies that exist and are not yet reported. The record has each before it is made."""
+        self._locks = AsyncExitStack()
+        self._has_inner_lock = False
+        """Whether `_locks` holds the marker's lock, without which nothing is written there."""
         self.unfinished: set[str] = set()
         """The names whose planned change was not made."""
 
-    async def run(self, scope: Scope = None, quiet_s: float = 0) -> Synced:
-        """Sync a scope, without the local files written within `quiet_s`. Raises NeedsWholeTree."""
+    @property
+    def listing(self) -> Listing:
+        """What `run` has found."""
+        return self._listing
+
+    async def run(self, scope: Scope = None, quiet_s: float = 0, overdue: Container[str] = ()) -> Synced:
+        """Sync a scope, without the local files written within `quiet_s`, except the `overdue` ones.
+
+        Raises NeedsWholeTree.
+        """
         options = self._options
-        cluster = await self._core.ask(MEMBERS, ShowMembers())
-        folder = options.remote.rstrip("/")
-        self._record = Record(options.local, folder, cluster=cluster.cluster, cluster_id=cluster.cluster_id)
-        recorded = None
-        if self._is_recorded:
-            await asyncio.to_thread(self._record.follow_rename, options.local, is_dry_run=options.dry_run)
-            recorded = await asyncio.to_thread(self._record.read, scope)
-        if recorded is None and scope is not None:
-            raise NeedsWholeTree
-        # A restore may rename the cluster. But one directory is often uploaded to several clusters.
-        of_any_name = options.direction != "up"
-        if recorded is None and self._is_recorded:
-            self._is_restored = self._record.has_predecessor(of_any_name=of_any_name)
-        if self._is_restored and options.both and not options.force:
-            raise InvalidInput(f"{RESTORED}, so nothing was changed; add --force once to merge both sides")
-        self._recorded = recorded or {}
-        self._saved_place = self._record.place
-        if self._is_recorded:
-            self._conflicts = await asyncio.to_thread(self._unreported_conflicts)
-        self._listing = await list_sides(self._core, options, scope)
-        self._cache = await asyncio.to_thread(HashCache, options.local if scope is None else None)
-        try:
-            await self._compare(quiet_s, is_first=recorded is None)
-            plan = await self._plan(scope)
-            result = self._summarize(plan)
-            if options.dry_run:
-                changes = tuple(each for work in plan.works for each in work.changes())
-                return msgspec.structs.replace(result, changes=changes)
-            return await self._apply(plan, result, is_whole=scope is None)
-        finally:
-            await asyncio.to_thread(self._cache.save)
+        async with self._locks:
+            await self._lock_marker()
+            is_first, place = await self._survey(scope)
+            if quiet_s:
+                self._listing.note_unsettled(quiet_s, overdue)
+            self._cache = HashCache(options.local if scope is None else None)
+            try:
+                place = await self._compare(scope, place, is_first=is_first)
+                plan = await self._plan()
+                place = await self._check(plan, scope, place)
+                # Up to here, neither side has changed.
+                self._record.place = await self._mark(place) or self._record.place
+                if plan.conflicts:
+                    await self._rename_conflicts(plan.conflicts)
+                    plan = await self._plan()
+                if options.max_delete is not None:
+                    plan.limit_deletions(options.max_delete)
+                result = self._summarize(plan)
+                if options.dry_run:
+                    changes = tuple(each for work in plan.works for each in work.changes())
+                    return msgspec.structs.replace(result, changes=changes)
+                return await self._apply(plan, result, is_whole=scope is None)
+            finally:
+                await asyncio.to_thread(self._cache.save)
 
     def mark_reported(self) -> None:
         """Keep later syncs from reporting the conflicts of this one again."""
         if self._is_recorded and not self._options.dry_run:
             self._record.forget_conflicts()
 
-    # Planning
+    async def _lock_marker(self) -> None:
+        options = self._options
+        if self._is_recorded and not (options.dry_run or self._has_inner_lock) and is_marked(options.local):
+            await self._locks.enter_async_context(locked(options.local, self._core.timeout_s, is_inside=True))
+            self._has_inner_lock = True
 
-    def _unreported_conflicts(self) -> list[ConflictCopy]:
-        """Return the conflict copies that an interrupted sync has left. Blocks."""
-        directory = self._options.local
-        return [each for each in self._record.read_conflicts() if os.path.lexists(directory / each.copy)]
+    # Looking
 
-    async def _compare(self, quiet_s: float, *, is_first: bool) -> None:
+    async def _survey(self, scope: Scope) -> tuple[bool, Place | None]:
+        """List both sides, and read the record. Return whether this is a first sync, and the place."""
+        options = self._options
+        mounts = await asyncio.to_thread(mounts_around, options.local)
+        cluster = await self._core.ask(MEMBERS, ShowMembers())
+        self._history = cluster.history
+        folder = options.remote.rstrip("/")
+        self._record = Record(options.local, folder, cluster=cluster.cluster, cluster_id=cluster.cluster_id)
+        self._site = Site(options.local, self._record.name, mounts)
+        self._listing = await list_sides(self._core, options, scope, mounts)
+        has_record = self._is_recorded and await asyncio.to_thread(self._read_record, scope)
+        if scope is not None and (self._lost is not None or not has_record):
+            raise NeedsWholeTree
+        former = self._record.place
+        place = (
+            await self._locate(is_marked=bool(former and former.is_marked))
+            if self._listing.local.nodes
+            else None
+        )
+        if mounts != await asyncio.to_thread(mounts_around, options.local):
+            raise Conflict(f"a disk was mounted or unmounted at {str(options.local)!r}; run the sync again")
+        return not has_record and self._lost is None, place
+
+    def _read_record(self, scope: Scope) -> bool:
+        """Return whether there is one. Blocks."""
+        options = self._options
+        record = self._record
+        record.find(is_dry_run=options.dry_run)
+        recorded = record.read(scope, self._listing)
+        self._recorded = recorded or {}
+        self._saved_place = record.place
+        self._conflicts = [
+            each for each in record.read_conflicts() if os.path.lexists(options.local / each.copy)
+        ]
+        # A restore may rename the cluster. But one directory is often uploaded to several clusters.
+        if recorded is None and record.has_predecessor(of_any_name=options.direction != "up"):
+            self._lost = Cause.HISTORY
+        elif (recorded is None or options.both) and record.is_elsewhere():
+            self._lost = Cause.COPY
+        return recorded is not None
+
+    async def _locate(self, *, is_marked: bool) -> Place:
+        """Return the present place of the directory, which exists, and of the folder."""
+        former = self._record.place
+        inode = (await self._core.query(LookupInode(self._listing.remote_path("")), LocatedInode)).inode
+        return await asyncio.to_thread(
+            self._site.locate,
+            {*self._listing.disks, *(recorded_tops(former) if former else ())},
+            is_marked=is_marked,
+            folder=None if inode is None else inode.number,
+            history=former.history if former and self._history is None else self._history,
+        )
+
+    # Deciding
+
+    async def _compare(self, scope: Scope, place: Place | None, *, is_first: bool) -> Place | None:
+        """Fingerprint both sides, and decide which differences count. Return the completed place."""
         options = self._options
         listing = self._listing
+        trust.require_first_sync(listing, self._lost)
         if options.direction != "down":
             listing.skip_unstorable()
         if options.direction != "up":
             listing.skip_unwritable(self._recorded)
-        if quiet_s:
-            listing.note_unsettled(quiet_s)
-            self.unsettled = listing.unsettled
-        is_mirror = not options.both and (options.force or (is_first and not self._is_restored))
+        doubts, place = self._find_doubts(scope, place)
+        is_mirror = not options.both and (options.force or is_first)
         self._compared = compared = Comparison(listing, self._recorded)
         await compared.complete(self._core, self._cache, is_mirror=is_mirror)
+        if options.both and not options.force:
+            trust.require_files(compared, has_other_files=await self._has_other_files(scope))
+        self._forgotten = trust.distrust(compared, self._recorded, doubts)
         if is_mirror:
             for name in compared.stored if options.direction == "up" else compared.local:
                 compared.seen[name] = accept_destination(
@@ -194,147 +287,91 @@ class Sync:
                     compared.local.get(name, ABSENT),
                     compared.stored.get(name, ABSENT),
                 )
+        return place
 
-    async def _plan(self, scope: Scope) -> Plan:
-        options = self._options
-        place, replaced = await self._locate()
-        former = self._record.place
-        is_other_folder = bool(place and former and former.folder not in {None, place.folder})
-        deletes_stored = options.both or (options.delete and not options.down)
-        if scope is not None and (is_other_folder or (replaced and deletes_stored)):
-            raise NeedsWholeTree
-        if options.both:
-            await self._check_both_sides(scope)
-            self._check_replaced("local", replaced)
-            self._check_replaced("stored", {""} if is_other_folder else set())
-        plan = Plan(self._listing, self._compared)
-        if plan.conflicts:
-            if not options.dry_run:  # After a kill, the rename must not look like a deletion.
-                await self._save(self._compared.seen | dict.fromkeys(plan.conflicts, UNSEEN))
-            await asyncio.to_thread(self._rename_conflicts, plan.conflicts)
-            plan = Plan(self._listing, self._compared)
-        work = plan.works[0]
-        is_one_way_deletion = options.delete and not options.both and (work.delete or plan.kept)
-        if options.max_delete is not None:
-            plan.limit_deletions(options.max_delete)
-        elif is_one_way_deletion and await self._is_empty(work, scope):
-            source = self._copy_for(work).source_path("")
-            raise InvalidInput(
-                f"the source {source!r} has no files, so nothing was changed; check the path, and that its "
-                f"disk is mounted. To empty the destination, add --max-delete {len(work.delete + plan.kept)}"
-            )
-        elif deletes_stored and not options.both:
-            self._check_unmounted(replaced, work)
-        if place and former and (plan.over_limit or not deletes_stored):
-            # The deletions that a missing disk suggests are still to be checked.
-            place = msgspec.structs.replace(place, mounts=place.mounts | former.mounts)
-        self._record.place = place or former
-        return plan
-
-    async def _locate(self) -> tuple[Place | None, set[str]]:
-        """Return the sync's place, and the local names at which it differs from the recorded one."""
-        directory = self._options.local
-        if not self._listing.local.nodes:
-            return None, set()
-        place = await place_of(self._core, self._options, self._listing.local)
+    def _find_doubts(self, scope: Scope, place: Place | None) -> tuple[list[Doubt], Place | None]:
+        """Return what is not as recorded, and the place with the disks that have left."""
         former = self._record.place
         if former is None:
-            return place, set()
-        gone = await asyncio.to_thread(unmounted, former)
-        replaced = {name_of(each, directory) for each in gone | (place.mounts - former.mounts)}
-        # The source of an upload is often built from scratch.
-        if self._options.both and place.identity != former.identity:
-            replaced.add("")
-        return msgspec.structs.replace(place, mounts=place.mounts | (former.mounts - gone)), replaced
+            return [], place
+        if place is None:
+            return trust.find_doubts(former, place, self._history), None
+        former = with_disks(former, place)
+        doubts = trust.find_doubts(former, place, self._history)
+        if scope is None:
+            doubts += trust.find_emptied_disks(self._listing, self._recorded, place)
+        elif doubts:
+            raise NeedsWholeTree
+        return doubts, msgspec.structs.replace(
+            place, unconfirmed=trust.unconfirmed_disks(former, place, doubts)
+        )
 
-    def _check_replaced(self, side: Side, tops: set[str]) -> None:
-        """Raise InvalidInput if a two-way sync would take a replacement's files for changes."""
-        compared = self._compared
-        unlisted = self._listing.unlisted()
-        is_local = side == "local"
-        here = compared.local if is_local else compared.stored
-        there = compared.stored if is_local else compared.local
-        for top in sorted(tops):
-            for name, seen in compared.seen.items():
-                if not (seen.is_common_file and name.startswith(f"{top}/") and name in there):
-                    continue
-                is_changed = here.get(name, ABSENT) not in {seen.local, seen.stored, there[name]}
-                if is_changed and not is_within(name, unlisted):
-                    path = (self._upload if is_local else self._download).source_path(top)
-                    raise InvalidInput(
-                        f"{path!r} has been replaced since the last sync, and has other files, so nothing "
-                        "was changed; check the path, and that its disk is mounted. Add --force once to "
-                        "merge both sides"
-                    )
+    async def _has_other_files(self, scope: Scope) -> bool:
+        """Whether both sides had a file outside the scope."""
+        return scope is not None and await asyncio.to_thread(self._record.has_file_outside, scope)
 
-    def _check_unmounted(self, replaced: set[str], work: Work) -> None:
-        """Raise InvalidInput if an upload would delete the files of a disk that is no longer at its path."""
-        for top in sorted(replaced):
-            if any(name.startswith(f"{top}/") for name in work.delete):
-                raise InvalidInput(
-                    f"{self._upload.source_path(top)!r} is on another disk than at the last sync, so nothing "
-                    "was changed; check that its disk is mounted. To delete anyway, add "
-                    f"--max-delete {len(work.delete)}"
+    async def _plan(self) -> Plan:
+        """Return the changes to make, which remove no local file that is open for writing."""
+        while True:
+            plan = Plan(self._listing, self._compared)
+            replaced = [*plan.down.send, *plan.down.delete]
+            if not await asyncio.to_thread(self._listing.hold_open, replaced, set(plan.conflicts)):
+                return plan
+
+    async def _check(self, plan: Plan, scope: Scope, place: Place | None) -> Place | None:
+        """Reject a plan that rests on a missing source or a lost history. Return the place to record."""
+        options = self._options
+        if options.delete and not options.both and options.max_delete is None:
+            trust.require_source(
+                self._listing,
+                plan,
+                place.unconfirmed if place else (),
+                has_other_files=await self._has_other_files(scope),
+            )
+        if plan.down.send or plan.down.delete or plan.conflicts:  # The client waits through a recovery.
+            history = (await self._core.ask(MEMBERS, ShowMembers())).history
+            if history != self._history and None not in {history, self._history}:
+                raise Conflict("the cluster was recovered during the sync; run the sync again")
+        deletes_stored = options.both or (options.delete and not options.down)
+        is_within_limit = options.max_delete is None or len(plan.up.delete) <= options.max_delete
+        if place and scope is None and deletes_stored and is_within_limit:
+            return msgspec.structs.replace(place, unconfirmed={})
+        return place
+
+    # Preparing
+
+    async def _mark(self, place: Place | None) -> Place | None:
+        """Mark the disks of a two-way sync, and move its record inside. Return the place with their ids."""
+        options = self._options
+        if options.dry_run or not options.both:
+            return place
+        try:
+            if place is None:
+                mode = self._listing.stored.nodes[""].attributes.mode
+                options.local.mkdir(
+                    0o777 if mode is None else mode | stat.S_IRWXU, parents=True, exist_ok=True
                 )
+            await asyncio.to_thread(mark, options.local)
+            await self._lock_marker()
+            await asyncio.to_thread(self._record.move_inside)
+        except OSError as error:
+            raise RaftosError(
+                f"cannot record a two-way sync in {options.local / SYNC_FOLDER}: {error.strerror}; "
+                "a one-way sync writes nothing there"
+            ) from error
+        if place and place.is_marked and place.generations.keys() == place.disks.keys() - {""}:
+            return place
+        for top in self._listing.disks:
+            with suppress(OSError):  # A read-only disk keeps the id that it has without a marker.
+                await asyncio.to_thread(mark, self._listing.local_path(top))
+        return await self._locate(is_marked=True)
 
-    async def _is_empty(self, work: Work, scope: Scope) -> bool:
-        """Whether the source of some work has no files."""
-        if not all(entry.is_folder for entry in work.source.nodes.values()):
-            return False
-        return scope is None or not await asyncio.to_thread(self._record.has_file_outside, scope)
-
-    async def _check_both_sides(self, scope: Scope) -> None:
-        """Raise InvalidInput if a side has lost all its files. With `force`, forget the record instead."""
-        listing = self._listing
-        seen = self._compared.seen
-        if self._options.force:
-            seen.update(dict.fromkeys(seen, UNSEEN))
-        for work, path in (
-            (Work("stored", listing.local, listing.stored, str), str(self._options.local)),
-            (Work("local", listing.stored, listing.local, str), self._options.remote),
-        ):
-            exists = bool(work.source.nodes)
-            at_risk = work.target.nodes if exists else seen
-            if any(seen.get(name, UNSEEN).is_common_file for name in at_risk) and await self._is_empty(
-                work, scope
-            ):
-                raise InvalidInput(
-                    f"{path!r} had files at the last sync and is now {'empty' if exists else 'missing'}, so "
-                    "nothing was changed; check the path, and that its disk is mounted. Add --force once to "
-                    "copy the files back, or delete them on the other side too"
-                )
-            if not exists:
-                seen.update(dict.fromkeys(seen, UNSEEN))
-
-    def _rename_conflicts(self, names: Sequence[str]) -> None:
-        """Give the local entries the names of conflict copies, which then count as new. Blocks."""
-        listing = self._listing
-        planned = {name: _conflict_copy(name) for name in sorted(names)}
-        if not self._options.dry_run:
-            self._record.write_conflicts([*self._conflicts, *planned.values()])
-        copies: dict[str, str] = {}
-        for name, conflict in planned.items():
-            if is_within(name, copies):
-                continue
-            if name in listing.local.protected:  # Under another name, a pattern may no longer exclude them.
-                listing.local.skip(
-                    name, "both sides changed it, and it has excluded or skipped entries; move it away"
-                )
-                continue
-            copy = f"/{conflict.copy}"
-            try:
-                if not self._options.dry_run:
-                    listing.local_path(name).rename(listing.local_path(copy))
-            except OSError as error:
-                listing.local.skip(name, f"both sides changed it, and it cannot be renamed: {error.strerror}")
-            else:
-                copies[name] = copy
-                self._conflicts.append(conflict)
-        for name in list(listing.local.nodes):
-            for top in copies.keys() & lineage(name):
-                moved = copies[top] + name.removeprefix(top)
-                listing.local.nodes[moved] = listing.local.nodes.pop(name)
-                self._compared.local[moved] = self._compared.local.pop(name)
+    async def _rename_conflicts(self, names: Sequence[str]) -> None:
+        planned = name_copies(names)
+        if not self._options.dry_run:  # After a kill, the rename must not look like a deletion.
+            await self._save(self._compared.seen | dict.fromkeys(names, UNSEEN))
+            await asyncio.to_thread(self._record.write_conflicts, [*self._conflicts, *planned])
+        self._conflicts += await asyncio.to_thread(rename_to_copies, self._compared, planned)
 
     def _copy_for(self, work: Work) -> SyncUpload | SyncDownload:
         return self._upload if work.side == "stored" else self._download
@@ -359,8 +396,11 @@ class Sync:
                 Skipped(self._upload.source_path(name), listing.local.skipped[name]) for name in unreadable
             ]
         destination = self._upload if options.down else self._download
-        reason = f"{RESTORED}; --force overrides that" if self._is_restored else CHANGED
-        skipped += [Skipped(destination.source_path(name), reason) for name in plan.kept]
+        for name in plan.kept:
+            cause = self._forgotten.get(name, self._lost)
+            reason = CHANGED if cause is None else f"{cause.value}; --force overrides that"
+            skipped.append(Skipped(destination.source_path(name), reason))
+        skipped += [Skipped(self._upload.source_path(name), OPEN) for name in sorted(listing.held)]
         received = _count_files(listing.stored.nodes, plan.down.send)
         return Synced(
             sent=_count_files(listing.local.nodes, plan.up.send) + received,
@@ -383,8 +423,9 @@ class Sync:
         options = self._options
         is_forced = options.force and not options.both
         is_side_missing = not (self._listing.local.nodes and self._listing.stored.nodes)
-        self._upload.begin(self._cache, is_forced=is_forced)
-        self._download.begin(self._compared, is_forced=is_forced)
+        trash = Trash(self._trash_folders())
+        self._upload.begin(self._listing, self._cache, is_forced=is_forced)
+        self._download.begin(self._compared, trash if options.trash else None, is_forced=is_forced)
         for work in plan.works:
             self._copy_for(work).source = work.source
             self._copy_for(work).target = work.target
@@ -399,10 +440,12 @@ class Sync:
             sent_bytes += await self._change(plan)
         finally:
             done = self._upload.done | self._download.done
+            trashed = await asyncio.to_thread(trash.close, prunes=is_whole)
             await self._save(done)
         if is_side_missing:
             with suppress(OSError, RaftosError):  # The next sync records it.
-                self._record.place = await place_of(self._core, options, self._listing.local)
+                place = self._record.place
+                self._record.place = await self._locate(is_marked=bool(place and place.is_marked))
             await self._save({})
         self.unfinished |= {name for work in plan.works for name in (*work.send, *work.delete)} - done.keys()
         vanished = [
@@ -416,17 +459,32 @@ class Sync:
             same=result.same - repaired,
             sent_bytes=sent_bytes,
             vanished=(*result.vanished, *vanished),
+            trash=trashed,
         )
 
+    def _trash_folders(self) -> dict[str, Path]:
+        """Return each disk's trash. A one-way sync adds none to its destination, which may be a web root."""
+        folders = {"": cache_folder() / "trash"}
+        for top in self._listing.disks:
+            directory = self._listing.local_path(top)
+            if is_marked(directory):
+                folders[top] = directory / SYNC_FOLDER / "trash"
+        return folders
+
     def _intentions(self, plan: Plan) -> dict[str, Seen]:
-        """Return the record as it is before any change, with the changes that are about to be made."""
+        """Return the updates to the record before any change, with the changes that are about to be made."""
         compared = self._compared
         nodes = self._listing.local.nodes
-        record = compared.seen | dict.fromkeys(plan.forgotten, UNSEEN) | plan.spared
+        record = {name: seen for name, seen in compared.seen.items() if seen is not self._recorded.get(name)}
+        record |= dict.fromkeys(plan.forgotten, UNSEEN) | plan.spared
         changing_mode = {*plan.up.update, *plan.down.update}
         for name in plan.same:
-            mode = record.get(name, UNSEEN).mode if name in changing_mode else nodes[name].attributes.mode
-            record[name] = Seen(compared.local[name], compared.stored[name], mode)
+            seen = compared.seen.get(name, UNSEEN)
+            mode = seen.mode if name in changing_mode else nodes[name].attributes.mode
+            is_downloaded = seen.is_downloaded and not self._is_forced_upload
+            equal = Seen(compared.local[name], compared.stored[name], mode, is_downloaded=is_downloaded)
+            if equal != seen:
+                record[name] = equal
         for work in plan.works:
             source = compared.local if work.side == "stored" else compared.stored
             modes = {name: work.source.nodes[name].attributes.mode for name in work.send}
@@ -434,7 +492,8 @@ class Sync:
                 modes |= work.new_target_modes(compared.seen)
             for name in (*work.send, *work.delete):
                 record[name] = msgspec.structs.replace(
-                    record.get(name, UNSEEN),
+                    record.get(name, compared.seen.get(name, UNSEEN)),
+                    is_downloaded=work.side == "local",
                     changing=work.side,
                     intended=source.get(name, ABSENT),
                     intended_mode=modes.get(name),
@@ -453,12 +512,28 @@ class Sync:
         }
         return [name for name, mode in modes.items() if mode is not None and not mode & stat.S_IWUSR]
 
+    @property
+    def _is_forced_upload(self) -> bool:
+        """Whether the run makes the folder a copy of the directory, so that nothing counts as downloaded."""
+        return self._options.force and self._options.direction == "up"
+
     async def _save(self, entries: dict[str, Seen]) -> None:
-        changes = {name: seen for name, seen in entries.items() if seen != self._recorded.get(name, UNSEEN)}
-        if (changes or self._record.place != self._saved_place) and self._is_recorded:
-            await asyncio.to_thread(self._record.write, changes)
-            self._saved_place = self._record.place
-            self._recorded |= changes
+        """Write the entries that differ from the record, and the place."""
+        changes = {}
+        for name, seen in entries.items():
+            recorded = self._recorded.get(name, UNSEEN)
+            stays_downloaded = recorded.is_downloaded and seen != UNSEEN and not self._is_forced_upload
+            entry = msgspec.structs.replace(seen, is_downloaded=True) if stays_downloaded else seen
+            if entry != recorded:
+                changes[name] = entry
+        record = self._record
+        if not self._is_recorded or not (changes or record.place != self._saved_place):
+            return
+        if changes and record.place and record.place.generations:
+            record.place = await asyncio.to_thread(self._site.advance, record.place)
+        await asyncio.to_thread(record.write, changes)
+        self._saved_place = record.place
+        self._recorded |= changes
 
     async def _repair(self, plan: Plan) -> tuple[int, int]:
         """Resend the lost contents of equal files. Returns their count and bytes."""
@@ -556,14 +631,8 @@ class Sync:
         ]
 
 
-def _conflict_copy(name: str) -> ConflictCopy:
-    folder, _, base = name.rpartition("/")
-    copy = f"{folder}/{conflict_name(base)}"
-    return ConflictCopy(name[1:], copy[1:])
-
-
 def _count_files(nodes: dict[str, TreeEntry], names: Sequence[str]) -> int:
-    return len(_files_among(nodes, names))
+    return sum(not nodes[name].is_folder for name in names)
 
 
 def _files_among(nodes: dict[str, TreeEntry], names: Sequence[str]) -> set[str]:

@@ -6,18 +6,24 @@ A **scope** is a set of names, each with everything below it. Their parents are 
 from __future__ import annotations
 
 import asyncio
+import os
 import time
-from collections.abc import Collection, Container
+from collections.abc import Collection, Container, Iterable
 from contextlib import suppress
 from pathlib import Path
 
+import msgspec
+
 from raftos.client.core import Core
-from raftos.client.files.dir_sync.types import Options
+from raftos.client.files.dir_sync.disks import Disk, find_disks, top_of
+from raftos.client.files.dir_sync.types import Options, Side
+from raftos.client.files.excludes import SYNC_FOLDER
 from raftos.client.files.local_names import LocalNames
-from raftos.client.files.trees import Tree, is_within, lineage, path_problem, scan_local, scan_remote
+from raftos.client.files.open_files import is_open_for_writing
+from raftos.client.files.trees import Shared, Tree, is_within, lineage, path_problem, scan_local, scan_remote
 from raftos.common.part_files import PART_NAME, delete_if_abandoned
 from raftos.errors import Conflict, InvalidInput, NotFound
-from raftos.state.domains.files import Stat, Status, check_path
+from raftos.state.domains.files import Attributes, Stat, Status, check_path
 
 Scope = Collection[str] | None
 """None stands for the whole tree."""
@@ -26,13 +32,87 @@ Scope = Collection[str] | None
 class Listing:
     """Both trees. One without nodes does not exist."""
 
-    def __init__(self, options: Options, local: Tree, stored: Tree) -> None:
+    def __init__(self, options: Options, local: Tree, stored: Tree, disks: dict[str, Disk]) -> None:
         self.options = options
         self.local = local
         self.stored = stored
+        self.disks = disks
+        """The local filesystems, by their tops. The root is always one."""
         self.unsettled: set[str] = set()
-        """Local files that are still being written."""
-        self.local_key = LocalNames().key
+        """Local files that were written a moment ago, and that a watch leaves for later."""
+        self.open: set[str] = set()
+        """The local files that were found open for writing. None of them has a signature."""
+        self.held: set[str] = set()
+        """The local entries that stay, although the plan would remove a file in `open` with them."""
+        self.originals: dict[str, str] = {}
+        """The former name of each entry of a conflict copy."""
+        self._stored_modes: dict[str, int] = {}
+        """Those that were taken out of `stored`, because the local disk cannot keep them."""
+        self._caseless = [top for top, disk in disks.items() if disk.ignores_case]
+        self.local_key = LocalNames(caseless=self._caseless).key
+        self._drop_unreliable_attributes()
+
+    def _drop_unreliable_attributes(self) -> None:
+        """Drop the modes on disks that ignore them, and the signatures on those whose times miss writes."""
+        if all(disk.keeps_modes and disk.shows_mapped_writes for disk in self.disks.values()):
+            return
+        for tree in (self.local, self.stored):
+            for name, entry in tree.nodes.items():
+                disk = self.disk_of(name)
+                mode = entry.attributes.mode
+                if tree is self.stored and mode is not None and not disk.keeps_modes:
+                    self._stored_modes[name] = mode
+                tree.nodes[name] = msgspec.structs.replace(
+                    entry,
+                    attributes=entry.attributes
+                    if disk.keeps_modes
+                    else Attributes(None, entry.attributes.mtime_ns),
+                    signature=entry.signature if disk.shows_mapped_writes else b"",
+                )
+
+    def disk_of(self, name: str) -> Disk:
+        return self.disks[top_of(name, self.disks) if len(self.disks) > 1 else ""]
+
+    def inherited_mode(self, name: str) -> int | None:
+        """Return the mode for a new version of a local file that has none: that of its stored predecessor."""
+        name = self.originals.get(name, name)
+        former = self.stored.nodes.get(name)
+        if former is None or former.is_folder:
+            return None
+        return self._stored_modes.get(name, former.attributes.mode)
+
+    def check_open(self, name: str) -> bool:
+        """Return whether a local file is open for writing. Its times then prove nothing. Blocks."""
+        entry = self.local.nodes.get(name)
+        if entry is None or entry.is_folder or entry.is_link or self.disk_of(name).is_remote:
+            return False
+        if not is_open_for_writing(self.local_path(name)):
+            return False
+        self.open.add(name)
+        self.local.nodes[name] = msgspec.structs.replace(entry, signature=b"")
+        return True
+
+    def hold_open(self, replaced: Iterable[str], renamed: Collection[str]) -> bool:
+        """Hold the open files among `replaced`, and the `renamed` entries that have one. Blocks.
+
+        Returns whether there were any, so that the plan is outdated.
+        """
+        held = {name for name in replaced if self.check_open(name)}
+        for name in self.local.files() if renamed else ():
+            tops = [each for each in lineage(name) if each in renamed]
+            if tops and self.check_open(name):
+                held.update(tops)
+        self.held |= held
+        return bool(held)
+
+    def tree_of(self, side: Side) -> Tree:
+        return self.local if side == "local" else self.stored
+
+    def path_of(self, side: Side, name: str) -> str:
+        """Return an entry's full path, for messages."""
+        if side == "stored":
+            return self.remote_path(name)
+        return os.fsencode(self.local_path(name)).decode(errors="backslashreplace")
 
     def local_path(self, name: str) -> Path:
         return self.options.local / name[1:]
@@ -44,7 +124,7 @@ class Listing:
         """Return the names at and below which an absent entry proves no deletion, so nothing may change."""
         direction = self.options.direction
         sources = {"up": [self.local], "down": [self.stored], "both": [self.local, self.stored]}[direction]
-        names = set(self.unsettled)
+        names = self.unsettled | self.held
         for tree in sources:
             names |= tree.skipped.keys() | tree.vanished
         if direction == "both":
@@ -55,12 +135,14 @@ class Listing:
         """Return the excluded and skipped names of both sides, about which this sync learns nothing."""
         return {name for tree in (self.local, self.stored) for name in tree.protected - tree.nodes.keys()}
 
-    def note_unsettled(self, quiet_s: float) -> None:
-        """Leave out the local files that were written within `quiet_s`."""
+    def note_unsettled(self, quiet_s: float, overdue: Container[str]) -> None:
+        """Leave out the local files that were written within `quiet_s`, except the `overdue` ones."""
         now_ns = time.time_ns()
         nodes = self.local.nodes
         self.unsettled = {
-            name for name in self.local.files() if 0 <= now_ns - nodes[name].mtime_ns < quiet_s * 10**9
+            name
+            for name in self.local.files()
+            if 0 <= now_ns - nodes[name].mtime_ns < quiet_s * 10**9 and name not in overdue
         }
 
     def skip_unstorable(self) -> None:
@@ -81,7 +163,7 @@ class Listing:
         local = self.local
         stored = self.stored
         key = self.local_key
-        names = LocalNames()
+        names = LocalNames(caseless=self._caseless)
         if names.has_limits:
             for name in sorted(stored.nodes, key=lambda name: (name not in synced, name)):
                 if problem := names.reserve(name):
@@ -95,22 +177,27 @@ class Listing:
             stored.skip(name, "a local link, special file or excluded entry is in the way")
 
 
-async def list_sides(core: Core, options: Options, scope: Scope) -> Listing:
+async def list_sides(core: Core, options: Options, scope: Scope, mounts: set[Path]) -> Listing:
     """List both sides. Raises OSError, InvalidInput, NotFound (the source), Conflict (a file)."""
+    shared: Shared = {}
     check_path(options.remote.rstrip("/") or "/")
     local, stored = await asyncio.gather(
-        asyncio.to_thread(_list_local, options, scope), _list_stored(core, options, scope)
+        asyncio.to_thread(_list_local, options, scope, shared), _list_stored(core, options, scope, shared)
     )
     if not (local.nodes or stored.nodes):
         raise NotFound(f"there is neither a directory {str(options.local)!r} nor a folder {options.remote!r}")
-    return Listing(options, local, stored)
+    disks = await asyncio.to_thread(find_disks, options.local, local, mounts, may_write=options.both)
+    return Listing(options, local, stored, disks)
 
 
-def _list_local(options: Options, scope: Scope) -> Tree:
+def _list_local(options: Options, scope: Scope, shared: Shared) -> Tree:
     is_upload = options.direction == "up"
     if not (is_upload or options.local.exists()):
         return Tree()
-    tree = scan_local(options.local, options.excludes, follow=is_upload, links=options.links, scope=scope)
+    tree = scan_local(
+        options.local, options.excludes, follow=is_upload, links=options.links, scope=scope, shared=shared
+    )
+    tree.protected.discard(f"/{SYNC_FOLDER}")  # The root stays anyway, and any such name slows the plan.
     # The temporary files of downloads are neither changes nor in anyone's way once their process has died.
     for name in [name for name in tree.nodes if name.endswith(".part")]:
         if PART_NAME.fullmatch(name.rpartition("/")[2]) and not tree.nodes[name].is_folder:
@@ -120,7 +207,7 @@ def _list_local(options: Options, scope: Scope) -> Tree:
     return tree
 
 
-async def _list_stored(core: Core, options: Options, scope: Scope) -> Tree:
+async def _list_stored(core: Core, options: Options, scope: Scope, shared: Shared) -> Tree:
     root = options.remote.rstrip("/")
     try:
         if (await core.query(Stat(root or "/"), Status)).kind != "folder":
@@ -129,7 +216,7 @@ async def _list_stored(core: Core, options: Options, scope: Scope) -> Tree:
         if options.direction == "down":
             raise
         return Tree()
-    tree = await scan_remote(core, root, options.excludes, links=options.links, scope=scope)
+    tree = await scan_remote(core, root, options.excludes, links=options.links, scope=scope, shared=shared)
     if not tree.nodes:
         raise NotFound(f"there is no folder {root!r}")
     if tree.vanished:

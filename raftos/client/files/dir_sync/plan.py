@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from raftos.client.files.attributes import RESOLUTION_NS, is_outdated
+from raftos.client.files.attributes import FAT_RESOLUTION_NS, RESOLUTION_NS, is_outdated
 from raftos.client.files.dir_sync.comparison import Comparison
 from raftos.client.files.dir_sync.decision import ABSENT, UNSEEN, Seen, decide, one_sided, side_with_old_mode
 from raftos.client.files.dir_sync.listing import Listing
@@ -105,7 +105,8 @@ class Plan:
         direction = self._options.direction
         untouchable = self._listing.untouchable()
         unlisted = self._listing.unlisted()
-        for name in sorted(local | stored | seen):
+        others = {name for names in (stored, seen) for name in names if name not in local}
+        for name in sorted([*local, *others]):
             if untouchable and is_within(name, untouchable):
                 continue
             if self._options.update and self._is_newer(name):
@@ -155,7 +156,10 @@ class Plan:
             return
         if not self._options.both:
             [work] = self.works
-            if is_outdated(work.target.nodes[name].attributes, work.source.nodes[name].attributes):
+            resolution_ns = RESOLUTION_NS if self._listing.disk_of(name).keeps_modes else FAT_RESOLUTION_NS
+            if is_outdated(
+                work.target.nodes[name].attributes, work.source.nodes[name].attributes, resolution_ns
+            ):
                 work.update.append(name)
         elif name:  # Each user decides who may enter their own directory.
             side = side_with_old_mode(self._comparison.seen.get(name, UNSEEN), local.mode, stored.mode)

@@ -17,6 +17,8 @@ from raftos.client.files.batch_transfers import download_many, upload_many
 from raftos.client.files.dir_sync import comparison
 from raftos.client.files.dir_sync.comparison import LINK, STAMP, Comparison, fingerprint_of
 from raftos.client.files.dir_sync.decision import FOLDER, UNKNOWN, UNSEEN, Seen
+from raftos.client.files.dir_sync.listing import Listing
+from raftos.client.files.dir_sync.trash import Trash
 from raftos.client.files.dir_sync.types import Side
 from raftos.client.files.download import Downloaded
 from raftos.client.files.hash_cache import HashCache, signature_of
@@ -24,8 +26,8 @@ from raftos.client.files.links import create_link, put_link, read_link, target_o
 from raftos.client.files.local_names import is_alias
 from raftos.client.files.staging import Staging
 from raftos.client.files.tree_copy import BATCH, Result, TreeCopy, TreeDownload, TreeUpload, parents_of
-from raftos.client.files.trees import batches, lineage
-from raftos.client.files.upload import Uploaded
+from raftos.client.files.trees import batches, is_within, lineage
+from raftos.client.files.upload import Uploaded, file_source, upload
 from raftos.errors import Conflict, NotFound, RaftosError, error_for
 from raftos.state.domains.files import Attributes, Expected
 
@@ -55,7 +57,8 @@ class SyncUpload(_RecordedCopy[Uploaded], TreeUpload):
 
     side = "stored"
 
-    def begin(self, cache: HashCache, *, is_forced: bool) -> None:
+    def begin(self, listing: Listing, cache: HashCache, *, is_forced: bool) -> None:
+        self._listing = listing
         self._cache = cache
         self._is_forced = is_forced
         self.done = {}
@@ -73,19 +76,35 @@ class SyncUpload(_RecordedCopy[Uploaded], TreeUpload):
         for batch in batches(private, BATCH):
             await asyncio.gather(*(self._update(name, 0, Attributes(modes[name])) for name in batch))
 
-    async def _put_many(self, names: Sequence[str]) -> list[Uploaded | RaftosError]:
+    async def _transfer(self, names: Sequence[str]) -> list[Uploaded | RaftosError]:
         by_path = {self.remote_path(name): name for name in names}
 
         async def put(path: str, file: Path) -> Uploaded:
             name = by_path[path]
-            uploaded = await self._files.put(path, file, expect_version=self._condition(name), preserve=True)
+            self._listing.check_open(name)
             entry = self.source.nodes[name]
-            self._cache.put(name, entry.signature, uploaded.sha256)
+            if entry.attributes.mode is None:
+                uploaded = await self._put_with_inherited_mode(name)
+            else:
+                uploaded = await self._files.put(
+                    path, file, expect_version=self._condition(name), preserve=True
+                )
+            self._cache.put(entry.signature, uploaded.sha256)
             self.done[name] = Seen(uploaded.sha256, uploaded.sha256, entry.attributes.mode)
             return uploaded
 
         items = [(path, self.local_path(name)) for path, name in by_path.items()]
         return await upload_many(items, put, lambda file: file.stat().st_size, self._report)
+
+    async def _put_with_inherited_mode(self, name: str) -> Uploaded:
+        """Upload a file from a disk without modes, so that a script stays executable, and a key private."""
+        with self.local_path(name).open("rb", buffering=0) as file:
+            status = os.fstat(file.fileno())
+            source = file_source(file, status.st_size)
+            source.close = file.close
+            source.attributes = Attributes(self._listing.inherited_mode(name), attributes_of(status).mtime_ns)
+            path = self.remote_path(name)
+            return await upload(self.core, self.sender, path, source, expect_version=self._condition(name))
 
     async def _transfer_link(self, name: str) -> Uploaded:
         target = target_of(self.local_path(name))
@@ -139,21 +158,43 @@ class SyncDownload(_RecordedCopy[Downloaded], TreeDownload):
 
     side = "local"
 
-    def begin(self, compared: Comparison, *, is_forced: bool) -> None:
+    def begin(self, compared: Comparison, trash: Trash | None, *, is_forced: bool) -> None:
         self._compared = compared
+        self._trash = trash
         self._is_forced = is_forced
+        self._aliases: set[str] = set()
+        """The stored folders whose local path leads to a directory of another name."""
         self.done = {}
+
+    def _release(self, name: str) -> None:
+        """Prepare to replace or delete a local file or link. Blocks; raises Conflict, OSError."""
+        path = self.local_path(name)
+        self._require_no_alias(name)
+        if self._compared.listing.check_open(name):
+            raise Conflict(f"{str(path)!r} was opened for writing during the sync, and was kept")
+        self._require_unchanged(name)
+        if self._trash is not None and (path.is_symlink() or path.is_file()):
+            self._trash.keep(name, path)
+
+    def _require_no_alias(self, name: str) -> None:
+        """Raise Conflict if the filesystem takes a new name, or its folder's, for that of another entry."""
+        path = self.local_path(name)
+        if is_within(name, self._aliases) or (name and name not in self.target.nodes and is_alias(path)):
+            self._aliases.add(name)
+            raise Conflict(
+                f"this filesystem does not distinguish {str(path)!r} from a name that differs only in case "
+                "or Unicode form; rename one of them"
+            )
+
+    def _create_one(self, name: str) -> None:
+        self._require_no_alias(name)
+        super()._create_one(name)
 
     def _require_unchanged(self, name: str) -> None:
         """Raise Conflict unless a local entry is absent, or the one that was compared. Blocks."""
         path = self.local_path(name)
         if self._is_forced or not os.path.lexists(path):
             return
-        if name not in self.target.nodes and is_alias(path):
-            raise Conflict(
-                f"this filesystem does not distinguish {str(path)!r} from a name that differs only in case "
-                "or Unicode form; rename one of them"
-            )
         if not self._is_as_compared(name, path):
             raise Conflict(f"{str(path)!r} changed during the sync, and was kept; run the sync again")
 
@@ -166,7 +207,7 @@ class SyncDownload(_RecordedCopy[Downloaded], TreeDownload):
             return False
         if entry.is_link:
             return sha256(target_of(path)).hexdigest() == entry.sha256
-        if entry.signature and entry.signature == signature_of(status, time.time_ns()):
+        if entry.signature and entry.signature == signature_of(name, status, time.time_ns()):
             return True
         compared = self._compared.local[name]
         if not compared.startswith(STAMP) and comparison.sha256_of(path) != compared:
@@ -185,11 +226,14 @@ class SyncDownload(_RecordedCopy[Downloaded], TreeDownload):
             modes[name] = attributes_of(part.stat()).mode
             if not self.source.nodes[name].sha256:  # Once it is in place, the user may edit it.
                 digests[name] = comparison.sha256_of(part)
-            self._require_unchanged(name)
+            self._release(name)
+
+        def keeps_mode(path: Path) -> bool:
+            return self._compared.listing.disk_of(by_path[path]).keeps_modes
 
         items = [(self.remote_path(name), path) for path, name in by_path.items()]
         outcomes = await download_many(
-            self.core, items, self._report, preserve=True, new_staging=partial(Staging, check)
+            self.core, items, self._report, preserve=True, new_staging=partial(Staging, check, keeps_mode)
         )
         for name, outcome in zip(names, outcomes, strict=True):
             if isinstance(outcome, Downloaded):
@@ -205,7 +249,7 @@ class SyncDownload(_RecordedCopy[Downloaded], TreeDownload):
         target = await read_link(self.core, path, entry.version)
 
         def replace() -> None:
-            self._require_unchanged(name)
+            self._release(name)
             create_link(self.local_path(name), target, entry.attributes.mtime_ns)
 
         await asyncio.to_thread(replace)
@@ -217,8 +261,8 @@ class SyncDownload(_RecordedCopy[Downloaded], TreeDownload):
         await self._each(list(modes), lambda name: restore(self.local_path(name), Attributes(modes[name])))
 
     def _remove_link(self, name: str) -> None:
-        self._require_unchanged(name)
-        super()._remove_link(name)
+        self._release(name)
+        self.local_path(name).unlink(missing_ok=True)
 
     async def delete(self, names: Sequence[str]) -> None:
         """Delete entries one by one, so that files written since the listing survive."""
@@ -228,7 +272,7 @@ class SyncDownload(_RecordedCopy[Downloaded], TreeDownload):
                 with suppress(FileNotFoundError):
                     self.local_path(name).rmdir()
             else:
-                self._require_unchanged(name)
+                self._release(name)
                 self.local_path(name).unlink(missing_ok=True)
             self.done[name] = UNSEEN
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Literal
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -28,6 +28,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     update: bool
     force: bool
     max_delete: int | None
+    trash: bool = True
     dry_run: bool = False
 
     def __post_init__(self) -> None:
@@ -43,6 +44,13 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
         if self.both:
             return "both"
         return "down" if self.down else "up"
+
+
+class LocalEvent(NamedTuple):
+    """A watched entry's change. `is_modified` is false if the entry was created, deleted or renamed."""
+
+    name: str
+    is_modified: bool
 
 
 class Skipped(msgspec.Struct, frozen=True):
@@ -80,6 +88,7 @@ class Synced(msgspec.Struct, frozen=True):
     `over_limit` counts the files and folders that were not deleted because of `max_delete`.
     `skipped` includes the files that a one-way sync kept because they changed in the destination.
     `recorded` is false if `RAFTOS_HOME` is not writable, so that every one-way sync is a first sync.
+    `trash` has the local directories with the files that this sync replaced or deleted.
     """
 
     sent: int
@@ -95,3 +104,4 @@ class Synced(msgspec.Struct, frozen=True):
     received: int = 0
     conflicts: tuple[ConflictCopy, ...] = ()
     recorded: bool = True
+    trash: tuple[str, ...] = ()
