@@ -97,10 +97,13 @@ class DataSteps:
 
     def move_file(self):
         path = self.draw_live_path()
+        self.put_file(self.admin, path)  # So that the file has a past.
         actor = self.draw_actor(lambda each: each.may_file("write", path))
         principal = actor.principal
-        targets = [self.draw_path() for _ in range(4)]
-        to = max(targets, key=lambda each: principal.may_file("write", each))
+        targets = [self.draw_path() for _ in range(8)]
+        to = max(
+            targets, key=lambda each: (principal.may_file("write", each), space_of(each) != space_of(path))
+        )
         folder, to_folder = (each.rpartition("/")[0] for each in (path, to))
         if self.random.random() < 0.5 and not self.files.under(to_folder):
             self.world.cli(TOKEN, "fs", "rm", to_folder)  # `mv` would move into an empty folder.
@@ -111,7 +114,10 @@ class DataSteps:
         if self.attempt(actor, is_allowed, "fs", "mv", "--force", path, to):
             is_shared = principal.role == "user" and not principal.owns(space_of(path))
             self.files.move(path, to, leaves_copy=is_shared and space_of(path) != space_of(to))
-            self.compare_history(self.draw_live_path())
+            moved = self.random.choice(self.files.under(to))
+            readers = [each for each in self.actors if each.principal.may_file("read", moved)]
+            outsiders = [each for each in readers if not each.principal.may_file("read", path)]
+            self.compare_history(self.random.choice(outsiders or readers), moved)
 
     def restore_file(self):
         paths = sorted({each.path for each in self.files.trash} - self.files.live.keys())
@@ -133,10 +139,10 @@ class DataSteps:
 
     def read_history(self):
         deleted = [each.path for each in self.files.trash]
-        self.compare_history(self.random.choice([self.draw_live_path(), *deleted[-2:]]))
+        path = self.random.choice([self.draw_live_path(), *deleted[-2:]])
+        self.compare_history(self.draw_actor(lambda each: each.may_file("read", path)), path)
 
-    def compare_history(self, path):
-        actor = self.draw_actor(lambda each: each.may_file("read", path))
+    def compare_history(self, actor, path):
         if not actor.principal.may_file("read", path):
             self.attempt(actor, False, "fs", "log", path)
             return

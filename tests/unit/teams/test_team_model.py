@@ -59,7 +59,8 @@ def play(world, seed, rounds):
 
 
 def test_every_step_agrees_with_the_model(world):
-    play(world, seed=0, rounds=1)
+    outcomes = play(world, seed=0, rounds=1)
+    assert outcomes["fs cat --version", False], "no reader met a hidden version"
 
 
 @pytest.mark.nightly
@@ -67,6 +68,7 @@ def test_every_step_agrees_with_the_model(world):
 @pytest.mark.parametrize("seed", range(1, 11))
 def test_long_runs_agree_with_the_model(world, seed):
     outcomes = play(world, seed, rounds=6)
+    assert outcomes["fs cat --version", False], "no reader met a hidden version"
     for request in ("fs put", "fs mv", "s3 PUT", "s3 GET", "kv put", "etcd", "secret set", "team add"):
         assert outcomes[request, True], request
         assert outcomes[request, False], request
