@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 import msgspec
@@ -18,6 +18,7 @@ from raftos_cli.common.show import add_show
 from raftos_cli.common.unconfirmed import CONFIRM_S, POLL_S, warn_of_unconfirmed
 from raftos_cli.service.display import last_lines
 from raftos_cli.task.display import age_text
+from raftos_cli.task.options import team_option
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -98,9 +99,9 @@ def rm(run: Invocation, name: str, yes: bool) -> None:
 @click.argument("principal", type=Text())
 @pass_invocation
 def chown(run: Invocation, name: str, principal: str) -> None:
-    """Give an unused volume to a user, token:ID or `cluster`.
+    """Give an unused volume to another owner.
 
-    Only an admin may do this.
+    PRINCIPAL is a user, a team, `token:ID` or `cluster`. Only an admin may do this.
     """
     with run.client() as client:
         changed = client.volumes.chown(name, principal)
@@ -132,14 +133,17 @@ def _wait(run: Invocation, client: Client, started: Transfer) -> Transfer:
 @click.argument("path", type=Text())
 @click.option("--stop", is_flag=True, help="Stop its service meanwhile, so that the export is consistent.")
 @click.option("--home", is_flag=True, help="Export your home on the node NAME.")
+@team_option("Export this team's volume or home.")
 @pass_invocation
-def export(run: Invocation, name: str, path: str, stop: bool, home: bool) -> None:
+def export(run: Invocation, name: str, path: str, stop: bool, home: bool, team: str | None) -> None:
     """Write the volume NAME to the tar file PATH in the file store."""
     if stop and home:
         raise click.UsageError("--stop does not apply to a home")
     with run.client() as client:
-        volumes = client.volumes
-        started = volumes.export_home(name, path) if home else volumes.export(name, path, stop=stop)
+        if home:
+            started = client.volumes.export_home(name, path, team=team)
+        else:
+            started = client.volumes.export(name, path, stop=stop, team=team)
         with run.limited_wait("the export", "volume transfers"):
             _wait(run, client, started)
     run.output.say(f"Exported to {path}.")
@@ -158,11 +162,12 @@ _force_option = click.option(
     "--replace", is_flag=True, help="Replace the data of an existing volume, and restart its service."
 )
 @_force_option
+@team_option("The team that owns the volume.")
 @pass_invocation
-def import_(run: Invocation, name: str, path: str, node: str | None, replace: bool, force: bool) -> None:
+def import_(run: Invocation, /, name: str, path: str, node: str | None, **options: Any) -> None:
     """Create the volume NAME from the tar file PATH in the file store."""
     with run.client() as client:
-        started = client.volumes.import_(name, path, node=node or "", replace=replace, force=force)
+        started = client.volumes.import_(name, path, node=node or "", **options)
         with run.limited_wait("the import", "volume transfers"):
             done = _wait(run, client, started)
     run.output.say(f"Imported {name} on {done.node}.")

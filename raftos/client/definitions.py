@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
@@ -21,9 +21,6 @@ from raftos.rpc.definitions import COMPARE, CompareDefinition, Difference
 from raftos.state.domains.services import PutService
 from raftos.state.domains.tasks.spec import Spec
 from raftos.state.domains.triggers import PutTrigger
-
-if TYPE_CHECKING:
-    from raftos.client.jobs.store import JobStore
 
 Put = TypeVar("Put", PutService, PutTrigger)
 _OF_BOTH = ("notify", "output_to", "env")
@@ -48,22 +45,33 @@ def _needs_staging(options: Mapping[str, Any]) -> bool:
 
 
 async def staged(
-    core: Core, command: Put, argv: Sequence[str], options: Mapping[str, Any], store: JobStore | None = None
+    core: Core,
+    command: Put,
+    argv: Sequence[str],
+    options: Mapping[str, Any],
+    unstored: dict[str, bytes | Path] | None = None,
 ) -> Put:
     """Upload the script and inputs that the options name, and return the command that runs them.
 
-    Raises InvalidInput.
+    They go to the job folder of the definition's owner, or only into `unstored` if that is given.
+    Raises InvalidInput, Denied.
     """
     if not _needs_staging(options):
         return replace(command, spec=finished(command.spec))
     with IMPORT_LOCK:
         from raftos.client.files import AsyncFiles
         from raftos.client.jobs import AsyncJobs
-        from raftos.client.jobs.store import JobStore
+        from raftos.client.jobs.owners import Owners
+        from raftos.client.jobs.store import DryStore, JobStore
+        from raftos.client.jobs.team_use import check_team_use
         from raftos.client.tasks import AsyncTasks
 
     files = AsyncFiles(core)
-    store = store or JobStore(core, files)
+    owner = await Owners(core).of_definition(command)
+    store = JobStore(files, owner) if unstored is None else DryStore(files, owner, unstored)
+    if owner.is_team:
+        await check_team_use(core, owner.name, command.spec)
+        command = replace(command, team=owner.name)  # The write fails if the owner has changed meanwhile.
     definition = _qualified_name(command)
     if flow := options.get("flow"):
         with IMPORT_LOCK:
@@ -123,14 +131,13 @@ async def _compare(core: Core, command: Put, argv: Sequence[str], options: Mappi
     with IMPORT_LOCK:
         from raftos.client.files import AsyncFiles
         from raftos.client.jobs.differences import explained
-        from raftos.client.jobs.store import DryStore
 
     files = AsyncFiles(core)
-    store = DryStore(core, files)
-    planned = await staged(core, command, argv, options, store)
+    unstored: dict[str, bytes | Path] = {}
+    planned = await staged(core, command, argv, options, unstored)
     planned.validate()
     difference = await send_typed(lambda each: core.ask(COMPARE, CompareDefinition(each)), planned)
-    return replace(difference, changes=await explained(files, difference.changes, store.contents))
+    return replace(difference, changes=await explained(files, difference.changes, unstored))
 
 
 def _warn_of_lost_access(command: PutService | PutTrigger, difference: Difference) -> None:

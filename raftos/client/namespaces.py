@@ -135,9 +135,9 @@ class AsyncNouns:
     def dask(self) -> AsyncDask:
         """A Dask cluster that lasts for a block: `async with client.dask(workers=8) as cluster:`."""
         from raftos.client.dask import AsyncDask
-        from raftos.client.jobs.store import JobStore
+        from raftos.client.jobs.owners import Owners
 
-        return AsyncDask(JobStore(self._core, self.files), self.kv, self.jobs, self.tasks)
+        return AsyncDask(Owners(self._core), self.kv, self.jobs, self.tasks)
 
 
 class BlockingNouns(Blocking):

@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 from raftos.client.arguments import Duration, normalized, optional_seconds
 from raftos.client.blocking import Blocking, blocking
@@ -38,6 +38,10 @@ async def warn_of_namesakes(core: Core, revision: int) -> None:
                 )
 
 
+def _team_field(team: str | None) -> str | UnsetType:
+    return UNSET if team is None else team
+
+
 @normalized
 class AsyncVolumes:
     """`client.volumes`: directories on one node that outlast a service's instances."""
@@ -57,25 +61,40 @@ class AsyncVolumes:
         return await self._core.command(RemoveVolume(name), Volume)
 
     async def chown(self, name: str, principal: str) -> Volume:
-        """Give a volume to a user, to `token:ID` or to `cluster`; for admins. Raises NotFound, Conflict."""
+        """Give a volume to a user, a team, `token:ID` or `cluster`; for admins. Raises NotFound, Conflict."""
         return await self._core.command(ChownVolume(name, principal), Volume)
 
-    async def export(self, name: str, path: str, *, stop: bool = False) -> Transfer:
-        """Start writing a volume to a tar file in the file store. `stop` stops its service meanwhile."""
-        return await self._core.command(StartTransfer("export", name, path, stop=stop), Transfer)
+    async def export(self, name: str, path: str, *, stop: bool = False, team: str | None = None) -> Transfer:
+        """Start writing a volume to a tar file in the file store. `stop` stops its service meanwhile.
 
-    async def export_home(self, node: str, path: str) -> Transfer:
-        """Start writing the caller's home on a node to a tar file in the file store."""
-        return await self._core.command(StartTransfer("export", "", path, node), Transfer)
+        `team` selects that team's volume, if the caller has several of this name.
+        """
+        command = StartTransfer("export", name, path, stop=stop, team=_team_field(team))
+        return await self._core.command(command, Transfer)
+
+    async def export_home(self, node: str, path: str, *, team: str | None = None) -> Transfer:
+        """Start writing the caller's or a team's home on a node to a tar file in the file store."""
+        command = StartTransfer("export", "", path, node, team=_team_field(team))
+        return await self._core.command(command, Transfer)
 
     async def import_(
-        self, name: str, path: str, *, node: str = "", replace: bool = False, force: bool = False
+        self,
+        name: str,
+        path: str,
+        *,
+        node: str = "",
+        replace: bool = False,
+        force: bool = False,
+        team: str | None = None,
     ) -> Transfer:
         """Start creating a volume from a tar file in the file store, or replacing one's data.
 
         A replacement fails if the node cannot provide the volume's path, unless `force` accepts another.
+        With `team`, the volume is that team's.
         """
-        command = StartTransfer("import", name, path, node, replace=replace, force=force or UNSET)
+        command = StartTransfer(
+            "import", name, path, node, replace=replace, force=force or UNSET, team=_team_field(team)
+        )
         return await self._core.command(command, Transfer)
 
     async def move(self, name: str, node: str, *, force: bool = False) -> Transfer:

@@ -21,7 +21,7 @@ GUESSES = ("2", "32MiB", "INT")
 VALUES = {
     "memory": "32MiB", "output-limit": "32MiB", "port": "http", "secret": "password", "image": "debian",
     "secret-file": "password=file", "cwd": "/", "lost-after": "1m", "node": "n1", "stop-signal": "INT",
-    "notify": "ops", "output-to": "/results", "exclude-node": "n1",
+    "notify": "ops", "output-to": "/results", "exclude-node": "n1", "team": "lab",
 }  # fmt: skip
 NEEDS = {"together": {"count": 2}, "parallel": {"count": 2}}
 SERVICE_OPTIONS = {
@@ -57,8 +57,9 @@ def cases(kind, **known):
     for option in options_of(kind):
         found = [to_arguments({option: value}) for value in values_of(option, VALUES | known)]
         assert not option.field or any(build_spec(kind, Spec(()), each) != Spec(()) for each in found), option
+        prefix = "lab--" if option.name == "team" else ""
         for number, arguments in enumerate(found):
-            yield f"{option.name}-{number}", arguments | NEEDS.get(option.name, {})
+            yield f"{prefix}{option.name}-{number}", arguments | NEEDS.get(option.name, {})
 
 
 @pytest.fixture(scope="module")
@@ -80,6 +81,7 @@ def client(release, home):
     with upgraded(release, home, "--nodes", "1") as client:
         client.secrets.set("password", "x")
         client.chat.create("ops")
+        client.teams.create("lab")
         client.tasks.set_defaults(on_disconnect="pause")
         client.files.put("/data", b"x" * 100_000)
         client.services.run("live", ["sleep", "3000"], stop_timeout_s=30, secret_files=["password=file"])

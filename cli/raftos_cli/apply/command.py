@@ -15,6 +15,7 @@ from raftos_cli.apply.document import MAX_FILE_BYTES, Definition, located, parse
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.output import echo
 from raftos_cli.service.display import print_changes, replaced_volumes
+from raftos_cli.task.options import team_option
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -39,16 +40,17 @@ if TYPE_CHECKING:
     metavar="FILE",
     help="A TOML file (- is stdin); repeatable.",
 )
+@team_option("The team that owns every service and trigger in the file.")
 @click.option("--dry-run", is_flag=True, help="Print the difference and change nothing.")
 @click.option("--wait", is_flag=True, help="Wait until the services are healthy; exit 1 if one fails.")
 @pass_invocation
-def apply(run: Invocation, files: tuple[IO[bytes], ...], dry_run: bool, wait: bool) -> int:
+def apply(run: Invocation, files: tuple[IO[bytes], ...], team: str | None, dry_run: bool, wait: bool) -> int:
     """Create or update the services and triggers in a file.
 
     The tables are [service.NAME] and [trigger.NAME]. Their keys are `command` and the options of
     `service run` and `trigger add`. All are checked before any is written, and nothing is removed.
     """
-    definitions = _read(files)
+    definitions = _read(files, team)
     items = []
     with run.client() as client:
         plans = [_apply(client, each, directory, dry_run=True) for each, directory in definitions]
@@ -70,7 +72,7 @@ def apply(run: Invocation, files: tuple[IO[bytes], ...], dry_run: bool, wait: bo
             return _wait(run, client, items)
 
 
-def _read(files: tuple[IO[bytes], ...]) -> list[tuple[Definition, Path]]:
+def _read(files: tuple[IO[bytes], ...], team: str | None) -> list[tuple[Definition, Path]]:
     """Return each definition in the files, with the directory that its paths are relative to."""
     found: dict[str, tuple[Definition, Path]] = {}
     for file in files:
@@ -81,6 +83,8 @@ def _read(files: tuple[IO[bytes], ...]) -> list[tuple[Definition, Path]]:
             for each in parse(text):
                 if str(each) in found:
                     raise InvalidInput(f"{each} is also defined in an earlier file")
+                if team is not None and each.arguments.setdefault("team", team) != team:
+                    raise InvalidInput(f"{each} names the team {each.arguments['team']!r}; omit --team")
                 found[str(each)] = each, directory
     return list(found.values())
 

@@ -336,7 +336,7 @@ def rm(run: Invocation, name: str, wait: bool) -> None:
 def chown(run: Invocation, name: str, owner: str, wait: bool) -> None:
     """Give a service to another owner.
 
-    OWNER is a user, `token:ID` or `cluster`.
+    OWNER is a user, a team, `token:ID` or `cluster`.
     The command then runs with that owner's rights, so read it first.
     """
     _change(run, "version {version}, with the new owner", wait, lambda services: services.chown(name, owner))

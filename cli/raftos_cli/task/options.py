@@ -98,6 +98,11 @@ def task_options(kind: Kind, *, without: str = "", **helps: str) -> Callable[[Ca
     return click.option("--task-options", cls=DeferredOptions, build=build)
 
 
+def team_option(text: str) -> Callable[[Callback], Callback]:
+    """Return a decorator that adds --team to a command without the other options of a task."""
+    return click.option("--team", type=Text(), metavar="TEAM", help=text)
+
+
 def retry_options(command: Callback) -> Callback:
     """Add the flags that a retry can change to a command."""
 

@@ -157,6 +157,21 @@ def resume(run: Invocation, name: str) -> None:
     run.output.data(change, lambda: f"{name}: resumed")
 
 
+@trigger.command("chown", examples="raftos trigger chown report ann")
+@name_argument
+@click.argument("principal", type=Text())
+@pass_invocation
+def chown(run: Invocation, name: str, principal: str) -> None:
+    """Give a trigger to another owner.
+
+    PRINCIPAL is a user, a team, `token:ID` or `cluster`. Only an admin may do this.
+    The command then runs with that owner's rights, so read it first.
+    """
+    with run.client() as client:
+        change = client.triggers.chown(name, principal)
+    run.output.data(change, lambda: f"{name} now belongs to {principal}.")
+
+
 @trigger.command("rm", examples="raftos trigger rm report")
 @name_argument
 @pass_invocation

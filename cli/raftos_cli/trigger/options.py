@@ -49,5 +49,6 @@ def trigger_arguments(options: dict[str, Any]) -> dict[str, Any]:
     from raftos.client.triggers import TriggerOptions
 
     known = TriggerOptions.__annotations__.keys() - {"cpu", "memory", "gpu"}  # These go to `needs`.
+    known -= {"team"}  # `task_arguments` adds it only if it was given.
     given = {name: value for name, value in options.items() if name in known}
     return given | task_arguments("trigger", options)

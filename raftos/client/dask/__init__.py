@@ -22,7 +22,7 @@ from raftos.client.arguments import Duration, normalized
 from raftos.client.blocking import Blocking
 from raftos.client.dask.environment import archive_raftos, dependency_block
 from raftos.client.jobs import AsyncJobs
-from raftos.client.jobs.store import JobStore
+from raftos.client.jobs.owners import Owners
 from raftos.client.kv import AsyncKv
 from raftos.client.options.spec import given_options
 from raftos.client.outages import Wait
@@ -37,7 +37,7 @@ PLACEMENT_S = 5
 """A worker that has not started by then has no room."""
 MAX_WORKERS = 1_000
 _SCRIPT = "dask_node.py"
-_SHARED = ("env", "ports", "priority", "project", "exclude")
+_SHARED = ("env", "ports", "priority", "project", "exclude", "team")
 """Options of the workers that the scheduler gets too."""
 
 
@@ -61,14 +61,15 @@ class DaskOptions(TypedDict, total=False):
     where: Mapping[str, str]
     priority: int
     access: Access
+    team: str
 
 
 @normalized
 class AsyncDask:
     """`client.dask`: a Dask cluster that lasts for a block."""
 
-    def __init__(self, store: JobStore, kv: AsyncKv, jobs: AsyncJobs, tasks: AsyncTasks) -> None:
-        self._store = store
+    def __init__(self, owners: Owners, kv: AsyncKv, jobs: AsyncJobs, tasks: AsyncTasks) -> None:
+        self._owners = owners
         self._kv = kv
         self._jobs = jobs
         self._tasks = tasks
@@ -102,7 +103,8 @@ class AsyncDask:
             raise InvalidInput("`packages` must be a list, and `lease_s` at least 1")
         await asyncio.to_thread(_distributed)
         secret = os.urandom(32).hex()
-        lease = f"{(await self._store.root())[1:]}/dask/{os.urandom(8).hex()}"
+        owner = await self._owners.of_submission(given.get("team"))
+        lease = f"{owner.root[1:]}/dask/{os.urandom(8).hex()}"
         own = {"RAFTOS_JOB_SECRET": secret, "RAFTOS_DASK_LEASE_MS": str(round(lease_s * 1000))}
         given |= {"env": {**given.get("env", {}), **own}, "ports": ["dask"]}
         needs = {"cpu": threads * CORE, **given.get("needs", {})}

@@ -1,7 +1,7 @@
 """The stored forms of a flow run, and its status.
 
 The `Manifest` is a staged file. A run's id is the start of its SHA-256, and the key of each task has the
-whole hash. The `RunRecord`, at the key `.flows/USER/ID`, maps steps to tasks; it never determines a command.
+whole hash. The `RunRecord`, at the key `.flows/OWNER/ID`, maps steps to tasks, and determines no command.
 """
 
 from __future__ import annotations
@@ -9,15 +9,18 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Sequence
 from typing import Annotated, Any, Literal
+from urllib.parse import unquote
 
 import msgspec
 from msgspec import Meta
 
 from raftos.client.jobs.stored_inputs import StoredRequest
 from raftos.client.secrets import secret_paths, secret_variables
+from raftos.launcher.layout import escape
 from raftos.state.domains.tasks.types import State
 
 ID_LENGTH = 16
+KEY_PREFIX = ".flows/"
 PASSED_PREFIX = "FLOW_ENV_"
 """Precedes a step's variable in the trigger's task, so that it does not affect that task."""
 STEP_NAME = r"\A[\w-]{1,40}\Z"
@@ -26,6 +29,16 @@ ACTIVE = frozenset({"pending", "assigned", "running"})
 
 Sha256 = Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\Z")]
 StepState = State | Literal["skipped", "expired", "unsubmitted"]
+RunState = Literal["running", "succeeded", "failed", "cancelled", "incomplete", "expired"]
+
+
+def record_key(owner: str, run: str) -> str:
+    return f"{KEY_PREFIX}{escape(owner)}/{run}"
+
+
+def owner_in(key: str) -> str:
+    """Return the name of the owner in the key of a run's record."""
+    return unquote(key.removeprefix(KEY_PREFIX).partition("/")[0])
 
 
 class PlannedStep(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -170,17 +183,21 @@ class FlowStep(msgspec.Struct, frozen=True):
     result: Any = None
 
 
-class FlowSummary(msgspec.Struct, frozen=True):
+class _OfTeam(msgspec.Struct, frozen=True, kw_only=True):
+    team: str | None = None
+
+
+class FlowSummary(_OfTeam, frozen=True):
     """A run as it is listed. It is `incomplete` if some steps were never submitted.
 
     It is `cancelled` if a step was cancelled and none has failed.
-    Only a list has the state `expired`: the outcome is no longer known.
+    Only a list has the state `expired`: the outcome is no longer known. `team` is None for a person's run.
     """
 
     id: str
     name: str
     created_ms: int
-    state: Literal["running", "succeeded", "failed", "cancelled", "incomplete", "expired"]
+    state: RunState
 
 
 class FlowRun(FlowSummary, frozen=True):

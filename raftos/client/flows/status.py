@@ -8,8 +8,17 @@ from contextlib import suppress
 import msgspec
 
 from raftos.client.files import AsyncFiles
-from raftos.client.flows.records import ACTIVE, UNSUCCESSFUL, FlowRun, FlowStep, RunRecord, StepRecord
+from raftos.client.flows.records import (
+    ACTIVE,
+    UNSUCCESSFUL,
+    FlowRun,
+    FlowStep,
+    RunRecord,
+    RunState,
+    StepRecord,
+)
 from raftos.client.jobs.outputs import may_have_outputs
+from raftos.client.jobs.owners import Owner
 from raftos.client.tasks import AsyncTasks
 from raftos.client.tasks.output import WINDOW, gather
 from raftos.errors import NotFound
@@ -19,11 +28,23 @@ from raftos.state.domains.tasks.types import TaskDetail
 SHOWN_FAILURES = 10
 
 
+def _state_of(steps: Sequence[FlowStep]) -> RunState:
+    states = {step.state for step in steps}
+    if states & ACTIVE:
+        return "running"
+    if "cancelled" in states and "failed" not in states:
+        return "cancelled"
+    if states & UNSUCCESSFUL:
+        return "failed"
+    return "incomplete" if "unsubmitted" in states else "succeeded"
+
+
 class StatusReader:
-    def __init__(self, files: AsyncFiles, tasks: AsyncTasks, root: str, record: RunRecord) -> None:
+    def __init__(self, files: AsyncFiles, tasks: AsyncTasks, owner: Owner, record: RunRecord) -> None:
         self._files = files
         self._tasks = tasks
-        self._root = root
+        self._root = owner.root
+        self._team = owner.team
         self.record = record
         self.details: dict[str, TaskDetail] = {}
         self._steps: dict[str, FlowStep] = {}
@@ -40,15 +61,7 @@ class StatusReader:
         for step in due:
             self._steps[step.name] = await self._status(step, shown.get(step.task or ""))
         steps = list(self._steps.values())
-        states = {step.state for step in steps}
-        run = (record.id, record.name, record.created_ms)
-        if states & ACTIVE:
-            return FlowRun(*run, "running", steps)
-        if "cancelled" in states and "failed" not in states:
-            return FlowRun(*run, "cancelled", steps)
-        if states & UNSUCCESSFUL:
-            return FlowRun(*run, "failed", steps)
-        return FlowRun(*run, "incomplete" if "unsubmitted" in states else "succeeded", steps)
+        return FlowRun(record.id, record.name, record.created_ms, _state_of(steps), steps, team=self._team)
 
     def can_expand(self, step: StepRecord) -> bool:
         """Whether a step that takes its items from a result can be submitted, as of the last `read`."""

@@ -53,6 +53,7 @@ class JobOptions(TypedDict, total=False):
     max_failures: int | None
     notify: str | None
     output_to: str | None
+    team: str | None
 
 
 class SubmitOptions(JobOptions, ScriptOptions, total=False):

@@ -14,6 +14,7 @@ import msgspec
 
 from raftos.client.core import Core
 from raftos.client.files import AsyncFiles
+from raftos.client.jobs.owners import Owner
 from raftos.client.jobs.stored_inputs import FixedJob, add_content, versions_in, with_manifest
 from raftos.client.jobs.stored_outputs import output_names, with_lost_outputs
 from raftos.client.jobs.submission import with_reused_jobs
@@ -26,7 +27,7 @@ from raftos.launcher import layout
 from raftos.state.domains.tasks.types import MAX_COMMAND_CHARACTERS, TaskDetail
 
 _MAX_NAMED = 3
-_IDLE_ARGUMENTS = ("name", "key", "after", "priority", "access", "lost_after_s")
+_IDLE_ARGUMENTS = ("name", "team", "key", "after", "priority", "access", "lost_after_s")
 """The options that still apply if every item is reused."""
 
 
@@ -103,16 +104,29 @@ def step_name_of(trigger: str) -> str:
     return trigger[:40]
 
 
-async def find_job(tasks: AsyncTasks, text: str, owner: str) -> TaskDetail:
+async def find_job(tasks: AsyncTasks, text: str, owner: Owner) -> TaskDetail:
     """Return the submission with this id, or the owner's latest job or step with this name."""
     if text.isascii() and text.isdigit():
-        return await tasks.show(text)
+        return _unless_mixed(await tasks.show(text), owner)
     jobs = await tasks.submissions(kind="job", name=text, limit=1_000, with_archived=True)
     steps = await tasks.submissions(kind="step", name=step_name_of(text), limit=1_000, with_archived=True)
-    ids = [row.id for row in (*jobs, *steps) if row.owner == owner]
+    ids = [row.id for row in (*jobs, *steps) if row.owner == owner.name]
     if not ids:
-        raise InvalidInput(f"you have no job named {text!r} to reuse; `raftos task ls` lists the names")
+        holder = f"the team {owner.name} has" if owner.is_team else "you have"
+        raise InvalidInput(f"{holder} no job named {text!r} to reuse; `raftos task ls` lists the names")
     return await tasks.show(max(ids, key=int))
+
+
+def _unless_mixed(earlier: TaskDetail, owner: Owner) -> TaskDetail:
+    """Return a job, unless only one of it and the new job is a team's, or they are two teams'.
+
+    Those who can read the new job could not read the reused results.
+    """
+    team = earlier.owner if (earlier.principal or "").startswith("team:") else None
+    if team != owner.team:
+        remedy = f"give --team {team}" if team else "omit --team"
+        raise InvalidInput(f"job {earlier.id} belongs to {earlier.owner!r}; {remedy}, or omit --reuse")
+    return earlier
 
 
 async def remainder(

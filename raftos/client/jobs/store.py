@@ -1,4 +1,4 @@
-"""A user's staging folder in the file store. Files are named by their hash.
+"""An owner's staging folder in the file store. Files are named by their hash.
 
 A reused file that is older than a day gets a new version, which postpones its expiry (`control/job_expiry`).
 """
@@ -11,38 +11,21 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from raftos.client.core import Core
 from raftos.client.files import AsyncFiles
 from raftos.client.files.upload import Progress
+from raftos.client.jobs.owners import Owner
 from raftos.client.tasks.output import gather
 from raftos.errors import Conflict, NotFound, RaftosError
-from raftos.launcher.layout import escape as escape
-from raftos.launcher.layout import user_folder
-from raftos.rpc.access import WHOAMI, WhoAmI
 
 DAY_MS = 86_400_000
 BATCH = 500
 
 
 class JobStore:
-    def __init__(self, core: Core, files: AsyncFiles) -> None:
-        self._core = core
+    def __init__(self, files: AsyncFiles, owner: Owner) -> None:
         self._files = files
-        self._user: str | None = None
-
-    async def user(self) -> str:
-        """Return the caller's user name."""
-        if self._user is None:
-            self._user = (await self._core.ask(WHOAMI, WhoAmI())).name
-        return self._user
-
-    async def root(self) -> str:
-        """Return the caller's job folder in the file store."""
-        return user_folder(await self.user())
-
-    async def folder(self) -> str:
-        """Return the caller's staging folder."""
-        return f"{await self.root()}/staged"
+        self.owner = owner
+        self.folder = f"{owner.root}/staged"
 
     async def upload(
         self, folder: str, contents: Mapping[str, bytes | Path], progress: Progress | None = None
@@ -79,7 +62,7 @@ class JobStore:
 
     async def copy(self, source: str, hashes: Sequence[str]) -> None:
         """Copy the contents that are missing from the staging folder out of a pinned folder."""
-        folder = await self.folder()
+        folder = self.folder
         stored = {entry.name async for entry in self._files.ls(source)}
         hashes = sorted(stored.union(hashes))  # The orders of inputs are not among the hashes.
 
@@ -101,16 +84,16 @@ class JobStore:
 
 
 class DryStore(JobStore):
-    """Collects the contents that would be uploaded."""
+    """Adds the files that would be uploaded to `contents`."""
 
-    def __init__(self, core: Core, files: AsyncFiles) -> None:
-        super().__init__(core, files)
-        self.contents: dict[str, bytes | Path] = {}
+    def __init__(self, files: AsyncFiles, owner: Owner, contents: dict[str, bytes | Path]) -> None:
+        super().__init__(files, owner)
+        self._contents = contents
 
     async def upload(
         self, folder: str, contents: Mapping[str, bytes | Path], progress: Progress | None = None
     ) -> None:
-        self.contents.update(contents)
+        self._contents.update(contents)
 
 
 def _is_recent(time_ms: int) -> bool:

@@ -35,6 +35,13 @@ def path_of(url: str) -> str:
     return posixpath.normpath("/" + path.lstrip("/"))
 
 
+def folder_of_pattern(pattern: str) -> str:
+    """Return the path in which all matches of a pattern are, or which is its only match."""
+    path = path_of(pattern)
+    special = _SPECIAL.search(path)
+    return posixpath.dirname(path[: special.start()]) if special else path
+
+
 class _Entry(NamedTuple):
     name: str
     kind: str

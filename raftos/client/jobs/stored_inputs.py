@@ -16,7 +16,7 @@ import msgspec
 
 from raftos.client.core import Core
 from raftos.client.files.excludes import Excludes
-from raftos.client.jobs.stored_files import files_at, files_matching
+from raftos.client.jobs.stored_files import files_at, files_matching, folder_of_pattern
 from raftos.client.tasks.arrays import check_array
 from raftos.client.tasks.template import compile_command
 from raftos.errors import InvalidInput, TooLarge
@@ -37,6 +37,10 @@ class StoredRequest(msgspec.Struct, frozen=True):
     """The command as it was written, against which the items are validated."""
     uses_position: bool
     """Whether a task's result may depend on its index, or on the size of its array."""
+
+    def readable_paths(self) -> list[str]:
+        """Return the paths that its owner must be able to read."""
+        return [*self.paths, folder_of_pattern(self.each_file)] if self.each_file else [*self.paths]
 
 
 class FixedJob(NamedTuple):

@@ -154,7 +154,10 @@ class AsyncServices:
         return await self._core.command(services.RemoveService(name), ServiceChange)
 
     async def chown(self, name: str, principal: str) -> ServiceChange:
-        """Give a service to a user, to `token:ID` or to `cluster`; for admins. Raises NotFound, Denied."""
+        """Give a service to a user, a team, `token:ID` or `cluster`; for admins.
+
+        Raises NotFound, Denied, and Conflict if the team could not run it.
+        """
         return await self._core.command(services.ChownService(name, principal), ServiceChange)
 
     async def register(

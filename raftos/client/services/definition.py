@@ -130,6 +130,7 @@ def with_options(base: PutService, argv: Sequence[str], options: ServiceOptions)
         tls=_tls(base.tls, given),
         settings=settings,
         volumes=_parse_volumes(given["volumes"]) if "volumes" in given else base.volumes,
+        team=given.get("team", base.team),
         before=given.get("before", base.before),
         check_host=given.get("check_host", base.check_host),
         keep_env=tuple(name for name in base.keep_env if name not in replaced),

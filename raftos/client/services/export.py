@@ -24,7 +24,7 @@ def to_toml(service: ServiceDetail) -> str:
         raise InvalidInput(f"{service.name} is external, and `raftos apply` cannot define such a service")
     blank = ServiceVersion(version=0, created_ms=0, spec=Spec(()), env=[], check=None, fixed_ports={})
     defaults = _version(blank) | _settings(ServiceSettings())
-    table = {}
+    table: dict[str, Any] = {"team": service.owner} if service.principal.startswith("team:") else {}
     for field, value in (_version(version) | _settings(service.settings)).items():
         if value != defaults.get(field):
             key, _, suffix = field.replace("_", "-").rpartition("-")

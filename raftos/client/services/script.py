@@ -10,7 +10,7 @@ import msgspec
 
 from raftos.client.files import AsyncFiles
 from raftos.client.services.definition import ServiceOptions
-from raftos.errors import InvalidInput, NotFound
+from raftos.errors import Denied, InvalidInput, NotFound
 from raftos.launcher import layout
 from raftos.state.domains.tasks import Spec, job_of
 from raftos.state.domains.tasks.job_commands import program_in
@@ -31,7 +31,8 @@ async def carry_over(
         argv = command[command.index(program) + 1 :]
     try:
         manifest = msgspec.json.decode(await files.cat(job.manifest), type=layout.Manifest)
-    except (NotFound, msgspec.DecodeError):  # The update repairs a service whose files were lost.
+    except (NotFound, Denied, msgspec.DecodeError):
+        # The update repairs a service whose files were lost, or have stayed with its former owner.
         return argv, options
     if "project" in manifest and options.get("project") is None:
         raise InvalidInput(

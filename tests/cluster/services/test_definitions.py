@@ -35,6 +35,7 @@ DEFINITIONS = {
     "everywhere": [
         "--every-node --cwd /srv --resource cpu=0 --resource gpu=0 --port p --check tcp --tls -- true"
     ],
+    "lab--web": ["--team lab --script app.sh"],
     "image": ["--image redis --volume cache:/data --replicas 0"],
     "script": ["--script app.sh --input static --keep-logs --replicas 3 -- -v"],
     "script-in-image": ["--image debian --input static -- ls"],
@@ -59,6 +60,8 @@ def test_definitions_cover_every_task_option():
 def test_applying_an_export_changes_nothing(node, name):
     write({"app.sh": "", "static/page": "", "key": "hunter2"})
     ok(node, "secret set key --file key")
+    if name.startswith("lab--"):
+        ok(node, "team create lab")
     first, *updates = DEFINITIONS[name]
     ok(node, f"service run {name} --label never=placed {first}")
     for update in updates:

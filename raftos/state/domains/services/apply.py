@@ -162,7 +162,11 @@ def refuse_work(db: sqlite3.Connection, record: ServiceRecord, command: PutServi
         return rejected
     if reason := principals.image_rejection(db, record.origin, command.spec.image):
         return Rejected("denied", f"the service cannot run: {reason}")
-    return owners.reject_foreign(db, record.origin, command.spec)
+    # Its members could not manage a service whose name is not the team's.
+    name: team_work.Need = ("write", "service", record.name)
+    return team_work.reject_foreign(db, record.origin, [name]) or owners.reject_foreign(
+        db, record.origin, command.spec
+    )
 
 
 def refuse_volumes(

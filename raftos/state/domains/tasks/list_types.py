@@ -178,3 +178,4 @@ class TaskDefinition(msgspec.Struct, frozen=True):
     after: tuple[str, ...]
     name: str | msgspec.UnsetType = msgspec.UNSET
     program: Annotated[tuple[str, ...], described("`spec.argv` without a job's launcher.")] = ()
+    team: Annotated[str | msgspec.UnsetType, described("The team that owns it.")] = msgspec.UNSET

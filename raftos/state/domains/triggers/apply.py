@@ -136,7 +136,8 @@ def refuse_work(
         return Rejected("denied", f"the trigger cannot run: {reason}")
     admission = Admission(db, owner, level)
     return (
-        owners.reject_foreign(db, owner, command.spec)
+        team_work.reject_foreign(db, owner, [("write", "trigger", command.name)])
+        or owners.reject_foreign(db, owner, command.spec)
         or check_destination(db, owner, command.spec)
         or reference_rejection(db, owner, command.spec, level)
         or admission.check_work(command.spec, command.priority)

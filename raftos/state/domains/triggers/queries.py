@@ -90,6 +90,7 @@ def show_trigger(db: sqlite3.Connection, query: ShowTrigger) -> TriggerDetail:
         **asdict(_summary(db, record)),
         spec=replace(spec, env={}),
         command=defined_command(job_of(spec), spec.argv),
+        principal=record.origin.principal,
         env=sorted(spec.env),
         count=record.settings.count,
         priority=record.settings.priority,

@@ -122,7 +122,7 @@ class ChownTrigger(TriggerCommand, frozen=True, tag="triggers.chown"):
 
     since: ClassVar[int] = TEAMS_SINCE
 
-    principal: Annotated[str, described("A user name, `user:NAME`, `token:ID` or `cluster`.", minLength=1)]
+    principal: Annotated[str, described("A user or team, `user:NAME`, `token:ID` or `cluster`.", minLength=1)]
 
     def validate(self) -> None:
         super().validate()
@@ -198,6 +198,9 @@ class TriggerDetail(Trigger, frozen=True, kw_only=True):
     command: Annotated[
         tuple[str, ...], described("The command as its user has written it, without a job's launcher.")
     ] = ()
+    principal: Annotated[
+        str, described("Its owner, as `user:NAME`, `team:NAME`, `token:ID` or `cluster`.")
+    ] = ""
 
 
 class Triggers(msgspec.Struct, frozen=True):
