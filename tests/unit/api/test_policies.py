@@ -314,7 +314,7 @@ def test_token_with_a_users_name_gains_nothing_of_the_user(tmp_path):
                     await namesake.secrets.get("ann/password")
                 with pytest.raises(Denied):
                     await namesake.files.mkdir("/home/ann/x")
-        await admin.access.create_token("user", policies=["unrestricted"], name="bob")
+        await admin.access.create_token("user", policies=["home"], name="bob")
         with pytest.raises(Conflict):  # The user would take over the token's home.
             await admin.access.put_user("bob", "user")
 

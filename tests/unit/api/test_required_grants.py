@@ -36,7 +36,7 @@ from raftos.state.domains import (
     usage,
     volumes,
 )
-from raftos.state.domains.access import USER_ROLES, ListTeams, Origin, PutUser
+from raftos.state.domains.access import USER_ROLES, CreateTeam, ListTeams, Origin, PutUser
 from raftos.state.domains.access.grants import KINDS, Grants, compile_grants
 from raftos.state.domains.tasks import Spec, Submit
 from raftos.state.domains.tasks.summaries import Summarize
@@ -94,6 +94,7 @@ def db(tmp_path_factory):
             feeder.ok(replicated.CreateInstance(name, 1, "layout", 0, b""))
             put(feeder, f"/top/{name}/file", name)
         feeder.ok(ledger.PlaceHold(A_TO_B, origin=Origin("user:ann")))
+        feeder.ok(CreateTeam("lab", ("bob",)))
         feeder.ok(files.Begin(UPLOAD, "/a"))
         claim(feeder, CLAIMED, "c")
         feeder.do(*(etcd.Grant(lease, 60) for lease in (1, 2, 3)))
@@ -325,7 +326,6 @@ def test_contents_and_purges_need_their_path(db):
 
 
 def test_teams_are_listed_only_for_their_members(db):
-    db.execute("INSERT OR IGNORE INTO teams (name) VALUES ('lab')")
     assert send(db, user("kv:"), ListTeams()).items == []
 
 

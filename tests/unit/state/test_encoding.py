@@ -32,5 +32,5 @@ def test_every_struct_with_a_long_header_is_known():
         and len(fields := msgspec.structs.fields(kind)) + bool(kind.__struct_config__.tag) > 15
         and (kind.__struct_config__.omit_defaults or any(each.default is msgspec.UNSET for each in fields))
     }
-    only_in_query_responses = {"TaskDetail"}
-    assert long - only_in_query_responses == {"Spec", "ServiceRecord", "TriggerRecord"}
+    only_in_query_responses = {"Task", "TaskDetail"}
+    assert long - only_in_query_responses == {"Spec", "PutService", "ServiceRecord", "TriggerRecord"}
