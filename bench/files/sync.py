@@ -1,6 +1,7 @@
 """Delta transfer, and syncs of unchanged trees: `python -m bench.files.sync [--mib N] [--files N]`.
 
-With `--targets`, it instead compares an unchanged sync with rsync and `rclone bisync`, and times `--watch`.
+With `--targets`, it instead compares an unchanged sync with rsync, Unison and `rclone bisync`, and times
+`--watch`. With `--memory`, it takes the client's peak memory in each direction.
 """
 
 from __future__ import annotations
@@ -31,6 +32,9 @@ from raftos.levels import LEVEL
 ROUNDS = 6
 ROUND_BYTES = 128 * 2**20
 TARGET_FILES = 20_000
+MEMORY_FILES = 200_000
+MEMORY_MB = 250
+"""The target for that many files."""
 SYNC = (str(Path(sys.executable).with_name("raftos")), "fs", "sync")
 SETTLE_S = 2.5
 """Longer than a file counts as recently changed, and than a watch waits before it acts."""
@@ -127,13 +131,35 @@ def against_rsync(tree: Path, copy: Path) -> Iterator[Row]:
         "--down": ("--down", "/tree", copy),
         "--both": ("--both", tree, "/tree"),
     }
-    rsync = ("rsync", "-a", f"{tree}/", f"{copy}/")
+    rsync = ("rsync", "-a", "--exclude=.raftos-sync", f"{tree}/", f"{copy}/")
     for name, arguments in directions.items():
         run_s(*SYNC, *arguments)  # Fill the hash cache.
         rounds = [(run_s(*SYNC, *arguments), run_s(*rsync)) for _ in range(3)]
         ours_s = median([each[0] for each in rounds])
         peer_s = median([each[1] for each in rounds])
         yield Row(f"unchanged sync ({name}), against rsync", ours_s, "s", peer_s, 4.0, at_most=True)
+
+
+def against_unison(tree: Path, copy: Path, state: Path) -> Row:
+    """Time a two-way sync in turns with Unison's of two local directories."""
+    ours = (*SYNC, "--both", tree, "/tree")
+    unison = (
+        "unison",
+        tree,
+        copy,
+        "-batch",
+        "-silent",
+        "-times",
+        "-log=false",
+        "-ignore",
+        "Name .raftos-sync",
+    )
+    with patch.dict(os.environ, UNISON=str(state)):
+        run_s(*unison)  # Write its archives.
+        rounds = [(run_s(*ours), run_s(*unison)) for _ in range(3)]
+    ours_s = median([each[0] for each in rounds])
+    peer_s = median([each[1] for each in rounds])
+    return Row("unchanged sync (--both), against Unison", ours_s, "s", peer_s)
 
 
 def bisync_s(tree: Path, work: Path) -> float:
@@ -148,7 +174,7 @@ def bisync_s(tree: Path, work: Path) -> float:
         "SECRET_ACCESS_KEY": keys.secret_key,
     }
     options = ["--config=/dev/null", "--quiet", f"--workdir={work}"]
-    options += ["--fast-list", "--use-server-modtime", "--ignore-checksum"]
+    options += ["--fast-list", "--use-server-modtime", "--ignore-checksum", "--exclude=.raftos-sync/**"]
     with patch.dict(os.environ, {f"RCLONE_CONFIG_R_{name}": value for name, value in remote.items()}):
         os.environ.pop("AWS_CA_BUNDLE", None)  # Some versions of rclone fail with it.
         run_s("rclone", "bisync", *options, "--resync", "--size-only", tree, "r:tree")
@@ -199,20 +225,46 @@ def targets(cluster: Raftos, home: Path, count: int) -> None:
             print(line(row), flush=True)
         peer_s = bisync_s(tree, home / "bisync")
         print(line(Row("the same, against `rclone bisync`", row.ours, "s", peer_s, 0.5, at_most=True)))
+        print(line(against_unison(tree, copy, home / "unison")), flush=True)
         for row in watched_edits(cluster, tree, copy):
             print(line(row), flush=True)
+
+
+def memory(cluster: Raftos, home: Path, count: int) -> None:
+    """Print the peak memory of a first upload, and of an unchanged sync in each direction."""
+    tree = str(home.with_name("tree"))
+    make_tree(Path(tree), count)
+    time.sleep(SETTLE_S)
+    print(f"{count} files\n{HEAD}")
+    for name, arguments, wanted_mb in (
+        ("a first upload", (tree, "/tree"), None),
+        ("an unchanged sync (up)", (tree, "/tree"), MEMORY_MB),
+        ("an unchanged sync (--down)", ("--down", "/tree", tree), MEMORY_MB),
+        ("an unchanged sync (--both)", ("--both", tree, "/tree"), MEMORY_MB),
+    ):
+        _, memory_mib = measure(cluster, home, "fs", "sync", *arguments)
+        print(
+            line(Row(f"memory of {name}", memory_mib * 2**20 / 10**6, "MB", wanted=wanted_mb, at_most=True)),
+            flush=True,
+        )
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--mib", type=int, default=256, help="the size of the large file")
-    parser.add_argument("--files", type=int, help="10,000 and a tenth of that; 20,000 with --targets")
-    parser.add_argument("--targets", action="store_true", help="needs rsync and rclone")
+    parser.add_argument(
+        "--files", type=int, help="10,000 and a tenth of that; 20,000 with --targets, 200,000 with --memory"
+    )
+    parser.add_argument("--targets", action="store_true", help="needs rsync, unison and rclone")
+    parser.add_argument("--memory", action="store_true")
     arguments = parse_when_idle(parser)
     with tempfile.TemporaryDirectory() as name, closing(Raftos(home := Path(name) / "home")) as cluster:
         cluster.start()
         if arguments.targets:
             targets(cluster, home, arguments.files or TARGET_FILES)
+            return
+        if arguments.memory:
+            memory(cluster, home, arguments.files or MEMORY_FILES)
             return
         files = arguments.files or 10_000
         for count in (files // 10, files):

@@ -155,6 +155,7 @@ def test_live_files_and_exfat_lose_nothing(idle, tmp_path):
         db.executescript("CREATE TABLE rows (number INTEGER); PRAGMA journal_mode = WAL")
         log = stack.enter_context((ann / "app.log").open("a", buffering=1))
         modes = modes_in(ann)
+        bob.mkdir()
         watchers = [start_watching(stack, idle, each) for each in (ann, bob)]
         wait_until("the growing files arrive", lambda: work_until((bob / "app.log").exists), 90, 0.2)
         wait_until("the database arrives", lambda: work_until((bob / "app.db-wal").exists), 90, 0.2)

@@ -4,6 +4,7 @@
 
 import asyncio
 import errno
+import mmap
 import os
 import shutil
 from contextlib import aclosing, asynccontextmanager, suppress
@@ -225,3 +226,27 @@ def test_watch_says_that_it_is_polling(tmp_path, monkeypatch, caplog, cause):
     run(tmp_path, scenario)
     [message] = [each for each in caplog.messages if "polled" in each]
     assert cause in message
+
+
+def test_upload_of_a_mapped_file_does_not_cause_the_next(tmp_path, monkeypatch):
+    monkeypatch.setattr(watch, "BUSY_S", 3600)
+    with Path("ann/a").open("r+b") as file:
+        pages = mmap.mmap(file.fileno(), 0)
+    pages[:] = b"1"
+    os.utime("ann/a", (0, 0))
+
+    async def scenario(_api, client):
+        fs = client.files
+        async with watching(fs, "ann", both=True):
+            await fs.put("/d/first", b"")
+            await until(Path("ann/first").exists)
+            scopes = []
+            scope_of = watch.scope_of
+            monkeypatch.setattr(watch, "scope_of", lambda *given: scopes.extend(given[2]) or scope_of(*given))
+            for name in ("a", "last"):
+                await fs.put(f"/d/{name}", b"1")
+            await until(Path("ann/last").exists)
+            assert "/a" not in scopes
+
+    with pages:
+        run(tmp_path, scenario)

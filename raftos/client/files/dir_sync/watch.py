@@ -71,7 +71,7 @@ class Watch:
         self._open: set[str] = set()
         """The files that were open for writing. They may change, or be closed, without an event."""
         self._recheck_at = math.inf
-        """Finite exactly while `_open` has names."""
+        """Finite while `_open` has names."""
         self._reported: set[Skipped] = set()
         """What was skipped since the last run of the whole tree, and so is no news."""
         self._blind: dict[str, str] = {}
@@ -121,7 +121,7 @@ class Watch:
             if names:
                 self._due = {name: due_s for name, due_s in self._due.items() if name not in names}
                 return names
-            if now_s >= self._recheck_at:
+            if self._open and now_s >= self._recheck_at:
                 names = self._open
                 self._open = set()
                 self._recheck_at = math.inf
@@ -163,9 +163,7 @@ class Watch:
             if name in waited:
                 self._changing_since[name] = waited[name]
             self._note(name, QUIET_S / 4)
-        if sync.listing.open:
-            self._open |= sync.listing.open
-            self._recheck_at = min(self._recheck_at, uptime_s() + min(RESCAN_S, max(BUSY_S, idle_s)))
+        self._schedule_recheck(names, sync.listing.open, idle_s)
         if sync.errors:
             self._retry(sync.unfinished or names, combined(sync.errors))
             return done
@@ -181,6 +179,14 @@ class Watch:
         else:
             self._blind.pop("disks", None)
         self._rescan_at = uptime_s() + (min(RESCAN_S, max(POLL_S, idle_s)) if self._blind else RESCAN_S)
+
+    def _schedule_recheck(self, names: Collection[str], found_open: set[str], idle_s: float) -> None:
+        self._open.difference_update(names)
+        if not self._open:
+            self._recheck_at = uptime_s() + min(RESCAN_S, max(BUSY_S, idle_s))
+        self._open |= found_open
+        for name in found_open - self._changing_since.keys():  # As in `_note_event`.
+            self._due.pop(name, None)
 
     def _start_polling(self, source: str, reason: str) -> None:
         if self._blind.get(source) != reason:
@@ -240,6 +246,8 @@ class Watch:
         for path in filter(None, (event.fields.get("path"), event.fields.get("to"))):
             if path.startswith(f"{self._root}/"):
                 name = path.removeprefix(self._root)
+                if name in self._open:  # Or each upload of a mapped file would cause the next.
+                    continue
                 if not (event.type == "inodes.changed" and self._is_directory(name)):
                     self._note(name)
             elif f"{self._root}/".startswith(f"{path}/"):
