@@ -13,6 +13,7 @@ from raftos.errors import BY_CODE
 from raftos.launcher.layout import IMPLIED_LABELS
 from raftos.member.auth.ownership import origin_of
 from raftos.member.member import Member
+from raftos.member.policy.triggers import check_events
 from raftos.rpc import definitions as rpc
 from raftos.rpc.base import Identity
 from raftos.state.command import Rejected
@@ -128,6 +129,7 @@ def _compare_trigger(command: PutTrigger, who: Identity, db: sqlite3.Connection)
         difference = rpc.Difference(name, record.revision, _changes(old, new, is_new=False))
     if difference.changes:  # Otherwise nothing will be written.
         _accepted(triggers.refuse_work(db, owner, command, enabled_level(db)))
+        check_events(who, command, db)
     return difference
 
 

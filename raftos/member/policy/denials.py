@@ -6,7 +6,7 @@ import sqlite3
 from shlex import quote
 
 from raftos.rpc.base import Identity
-from raftos.state.domains.access import memberships, team_prefix
+from raftos.state.domains.access import memberships, policies, team_prefix
 from raftos.state.domains.access.grants import ACTIONS, MissingGrant, as_grant
 
 MAX_NAMED_GRANTS = 6
@@ -40,13 +40,21 @@ def _as_name(grant: str) -> str:
 
 
 def _remedy(db: sqlite3.Connection, who: Identity, denial: MissingGrant) -> str:
-    team = _team_by_name(denial)
-    if not memberships.exists(db, team):
-        return "ask an admin for a team of that name, or to add the grant to your policy"
+    team = _team_with_access(db, who, denial)
+    if team is None:
+        return "ask an admin for a team, or to add the grant to your policy"
     managers = " or ".join([*memberships.owners_of(db, team), "an admin"])
     if who.principal.startswith("user:"):
         return f"{managers} can run `raftos team add {team} {quote(who.name)}`"
     return f"{managers} can run `raftos token create --role user --team {team}`"
+
+
+def _team_with_access(db: sqlite3.Connection, who: Identity, denial: MissingGrant) -> str | None:
+    """Return the team whose members have the missing grant: by its name, or one that the caller reads."""
+    for team in (_team_by_name(denial), *sorted(who.grants.teams)):
+        if policies.grants_of(db, f"team:{team}").allows(denial.mode, denial.kind, denial.name):
+            return team
+    return None
 
 
 def _team_by_name(denial: MissingGrant) -> str:

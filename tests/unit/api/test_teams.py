@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound, Unauthorized
-from raftos.state.domains.access import PolicyLimits, limits
+from raftos.state.domains.access import PolicyLimits, limits, policies
 from raftos.state.domains.services import PutService
 from raftos.state.domains.tasks import Spec, Submit, Submitted
 from raftos.state.domains.tasks.queries import submission_of
@@ -84,6 +84,12 @@ def test_denial_names_the_alternatives_and_the_owners(lab):
             await it.eve.kv.put("lab/a", "x")
         with pytest.raises(Denied, match="you may read /home/bob, /lab; ask an admin for a team"):
             await it.bob.files.cat("/docs/a")
+        with pytest.raises(Denied, match="ask an admin for a team, or"):  # No team can have this name.
+            await it.bob.files.cat("/home/ann/a")
+        await it.admin.access.set_policy("archive", write=["kv:archive/"])
+        await it.admin.access.attach_policy("archive", "team:lab")
+        with pytest.raises(Denied, match="team add lab rex"):
+            await it.rex.kv.put("archive/a", "x")
 
     lab(scenario)
 
@@ -300,5 +306,57 @@ def test_team_has_its_own_limits_or_else_the_defaults(lab):
         await it.admin.access.set_limits("large", PolicyLimits(cpu=8_000))
         await it.admin.access.attach_policy("large", "team:lab")
         assert (cpu_of("user:bob"), cpu_of("team:lab")) == (1_000, 8_000)
+
+    lab(scenario)
+
+
+def test_team_token_does_not_escape_the_limits_of_its_owner(lab):
+    async def scenario(it):
+        def rate_of(principal):
+            return it.api.member.read_now(lambda db: policies.grants_of(db, principal)).rate
+
+        made = await it.ann.access.create_token("user", team="lab")
+        of_team = (f"token:{made.id}", "team:lab")
+        await it.admin.access.update_policy("personal", rate=500)
+        assert [*map(rate_of, of_team)] == [500, 500]
+        await it.admin.access.set_policy("busy", rate=900)
+        await it.admin.access.attach_policy("busy", "team:lab")
+        assert [*map(rate_of, of_team)] == [900, 900]
+        assert rate_of("user:ann") == 500
+        async with client_of(it.api, made.token) as ci:
+            with pytest.raises(Denied, match="always personal"):
+                await ci.sessions.open()
+
+    lab(scenario)
+
+
+def test_key_of_a_removed_team_returns_no_task_to_the_next(lab):
+    async def scenario(it):
+        await it.eve.tasks.submit(["true"], key="daily")
+        earlier = await it.ann.tasks.submit(["true"], key="daily", team="lab")
+        await it.ann.tasks.cancel(earlier.id)
+        await it.admin.teams.delete("lab")
+        await it.admin.teams.create("lab", owners=["bob"])
+        with pytest.raises(Denied, match="choose another key"):
+            await it.bob.tasks.submit(["true"], key="daily", team="lab")
+
+    lab(scenario)
+
+
+def test_trigger_on_events_that_its_owner_cannot_read_is_rejected(lab):
+    async def scenario(it):
+        def on(prefix):
+            return {"event": "files.written", "prefix": prefix}
+
+        await it.bob.triggers.add("lab--load", ["true"], **on("/lab/in/"))
+        await it.bob.triggers.add("bob--load", ["true"], **on("/home/"))
+        for attempt in (
+            it.bob.triggers.add("lab--own", ["true"], **on("/home/bob/")),
+            it.bob.triggers.add("bob--inbox", ["true"], **on("/inbox/")),
+            it.admin.triggers.apply("lab--load", ["true"], dry_run=True, **on("/inbox/")),
+            it.admin.triggers.apply("bob--load", ["true"], **on("/inbox/")),
+        ):
+            with pytest.raises(Denied, match="would never fire"):
+                await attempt
 
     lab(scenario)

@@ -112,7 +112,19 @@ def grants_of(db: sqlite3.Connection, principal: str) -> Grants:
     subject = subject_of(db, principal)
     if subject is None:
         return NO_GRANTS
-    return grants_with(db, subject, effective(db, principal) if enabled_level(db) >= POLICIES_SINCE else [])
+    grants = grants_with(db, subject, effective(db, principal) if enabled_level(db) >= POLICIES_SINCE else [])
+    if subject.teams and grants.rate is None and not principal.startswith("user:"):
+        return msgspec.structs.replace(grants, rate=_team_rate(db, subject.teams[0].team))
+    return grants
+
+
+def _team_rate(db: sqlite3.Connection, team: str) -> int | None:
+    """Return the request rate of a team's tokens and tasks: that of its policies, or else the default's."""
+    for names in (attached_to(db, f"team:{team}"), [default_name(db)]):
+        rates = [policy.rate for name in names if (policy := _policy(db, name)) and policy.rate]
+        if rates:
+            return max(rates)
+    return None
 
 
 def grants_with(db: sqlite3.Connection, subject: Subject, names: list[str]) -> Grants:

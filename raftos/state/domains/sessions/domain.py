@@ -10,7 +10,7 @@ import msgspec
 from raftos.levels import SESSIONS_SINCE
 from raftos.state.command import MAX_ROWS, Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
-from raftos.state.domains.access import principals
+from raftos.state.domains.access import memberships, principals
 from raftos.state.domains.agents import AGENTS, ALL_LIMITS, ENFORCES, ISOLATED, PRIVATE_UIDS, TMUX
 from raftos.state.domains.agents.domain import all_agents, with_labels
 from raftos.state.domains.sessions import queries
@@ -52,6 +52,10 @@ def apply_open(db: sqlite3.Connection, command: OpenSession, context: Context) -
     """Submit a session's task, unless no node could run it or a limit is reached."""
     context.count_rows(context.counts[AGENTS])  # The checks may read every node.
     origin = principals.caller_of(command.origin)
+    if memberships.team_of_token(db, origin.principal):  # No limit or budget would apply to its session.
+        return Rejected(
+            "denied", "sessions are always personal, so a team's token has none; log in as a user"
+        )
     where = {**command.where, TMUX: "yes"}
     if principals.needs_isolation(db, origin):
         where |= {ISOLATED: "yes"} if command.unenforced else {ISOLATED: "yes", PRIVATE_UIDS: "yes"}

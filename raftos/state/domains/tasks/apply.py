@@ -52,6 +52,7 @@ from raftos.state.domains.tasks.metering import meter
 from raftos.state.domains.tasks.naming import identity_of, stored_key
 from raftos.state.domains.tasks.outputs import check_destination, store_outputs
 from raftos.state.domains.tasks.owners import LaunchCheck
+from raftos.state.domains.tasks.queries import submission_of_key
 from raftos.state.domains.tasks.repeats import check_repeat
 from raftos.state.domains.tasks.spec import (
     ASSIGNED,
@@ -82,6 +83,7 @@ from raftos.state.domains.tasks.types import (
     TasksStarted,
     TasksSubmitted,
 )
+from raftos.state.limits import shown
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 # Commands that submit tasks, or add tasks to an existing task array
@@ -116,9 +118,20 @@ def apply_callers_submit(db: sqlite3.Connection, command: Submit, context: Conte
         return owner
     if owner is caller:
         return apply_submit(db, command, context)
-    if rejected := owners.reject_foreign(db, owner.origin, command.spec):
+    if rejected := (
+        owners.reject_foreign(db, owner.origin, command.spec)
+        or _reject_inherited_key(db, command.key, owner.origin)
+    ):
         return rejected
     return apply_submit(db, msgspec.structs.replace(command, owner=owner.name, origin=owner.origin), context)
+
+
+def _reject_inherited_key(db: sqlite3.Connection, key: str | None, team: Origin) -> Rejected | None:
+    """Reject a key that would return the task of a removed team with the same name."""
+    holder = None if key is None else submission_of_key(db, key, team)
+    if holder is None or (holder.origin and principals.belongs_to(db, holder.origin, team.principal)):
+        return None
+    return Rejected("denied", f"the key {shown(key or '')} is in use; choose another key")
 
 
 def apply_submit(
