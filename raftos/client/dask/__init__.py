@@ -2,6 +2,9 @@
 
 The scheduler and the workers are two jobs. They share a random secret for TLS, and a lease: a key that this
 client renews, and without which they exit.
+
+There is no option `team`. The client unpickles what the workers send, and all of a team's work shares a uid,
+so every member could run code in this process.
 """
 
 from __future__ import annotations
@@ -37,7 +40,7 @@ PLACEMENT_S = 5
 """A worker that has not started by then has no room."""
 MAX_WORKERS = 1_000
 _SCRIPT = "dask_node.py"
-_SHARED = ("env", "ports", "priority", "project", "exclude", "team")
+_SHARED = ("env", "ports", "priority", "project", "exclude")
 """Options of the workers that the scheduler gets too."""
 
 
@@ -61,7 +64,6 @@ class DaskOptions(TypedDict, total=False):
     where: Mapping[str, str]
     priority: int
     access: Access
-    team: str
 
 
 @normalized
@@ -103,7 +105,7 @@ class AsyncDask:
             raise InvalidInput("`packages` must be a list, and `lease_s` at least 1")
         await asyncio.to_thread(_distributed)
         secret = os.urandom(32).hex()
-        owner = await self._owners.of_submission(given.get("team"))
+        owner = await self._owners.of_submission()
         lease = f"{owner.root[1:]}/dask/{os.urandom(8).hex()}"
         own = {"RAFTOS_JOB_SECRET": secret, "RAFTOS_DASK_LEASE_MS": str(round(lease_s * 1000))}
         given |= {"env": {**given.get("env", {}), **own}, "ports": ["dask"]}

@@ -510,7 +510,9 @@ class OwnedRuns:
                 return step
         arguments = with_reused_jobs(step_arguments(record, step, planned, items, expired), reused)
         if planned.trigger_task:
-            arguments["env"][DATA_VARIABLE] = await trigger_data(self._core, planned.trigger_task)
+            arguments["env"][DATA_VARIABLE] = await trigger_data(
+                self._core, planned.trigger_task, self._owner
+            )
         try:
             step.task = (await self._tasks.submit(**arguments, team=self._owner.team)).id
         except (Denied, Conflict) as error:

@@ -1,10 +1,13 @@
 """The SDK stages work in its owner's job folder, and finds a flow for whoever may see it."""
 
+import hashlib
+import json
 import math
 import tomllib
 
 import pytest
 
+from raftos.client.flows.plans import DATA_VARIABLE
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound
 from raftos.launcher import layout
 from raftos.state.domains import agents
@@ -243,5 +246,34 @@ def test_reuse_does_not_mix_a_team_with_a_person(lab):
         run = await it.bob.flows.submit("one.toml")
         with pytest.raises(NotFound, match="the team lab has no flow run"):
             await it.bob.flows.submit("one.toml", reuse=run.id, team="lab")
+
+    lab(scenario)
+
+
+def test_team_run_gets_no_events_from_a_private_task_of_the_member_who_resumes_it(lab):
+    async def scenario(it):
+        await add_node(it)
+        private = await it.ann.tasks.submit(["true"], env={DATA_VARIABLE: '{"events": ["/home/ann/a"]}'})
+        run = (await it.bob.flows.submit("one.toml", team="lab")).id
+        record = await it.bob.kv.get_json(f".flows/lab/{run}")
+        manifest = json.loads(await it.bob.files.cat(f"/.jobs/lab/staged/{record['manifest']}"))
+        manifest["steps"][0]["trigger_task"] = private.id
+        encoded = json.dumps(manifest).encode()
+        record["manifest"] = hashlib.sha256(encoded).hexdigest()
+        del record["steps"][0]["task"]
+        changed = record["manifest"][: len(run)]
+        await it.bob.files.put(f"/.jobs/lab/staged/{record['manifest']}", encoded)
+        await it.bob.kv.put_json(f".flows/lab/{changed}", record)
+        with pytest.raises(Conflict, match="cannot read the events"):
+            await it.ann.flows.resume(changed)
+
+    lab(scenario)
+
+
+def test_dask_cluster_is_never_a_teams_because_its_client_unpickles_the_results(lab):
+    async def scenario(it):
+        with pytest.raises(TypeError, match="team"):
+            async with it.bob.dask(team="lab", timeout_s=1):
+                pass
 
     lab(scenario)
