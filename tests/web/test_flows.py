@@ -176,3 +176,36 @@ def test_filters_survive_a_reload(ann, page):
     expect(page.get_by_label("Filter by name")).to_have_value("wanted")
     visit(page, "events")
     page.wait_for_url(lambda url: "wanted" not in url)
+
+
+@needs_root
+def test_member_retries_and_copies_work_as_its_team(team, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    flow = """
+        steps.a = { command = "raftos kv get lab/gate", access = "user" }
+        steps.b = { command = "true", after = "a" }
+    """
+    write({"shared.toml": flow, "job.sh": "#!/bin/sh\n"})
+    with team[0].client() as admin, browser.page() as page:
+        admin.access.put_user("bob", "user", password="a long password")
+        admin.teams.create("lab", owners=["bob"])
+        run = admin.flows.wait(admin.flows.submit("shared.toml", team="lab").id)
+        job = admin.jobs.submit("job.sh", team="lab")
+        admin.kv.put("lab/gate", "open")
+        page.goto(team[0].members[0].endpoint)
+        page.get_by_label("Name", exact=True).fill("bob")
+        page.get_by_label("Password").fill("a long password")
+        page.get_by_role("button", name="Sign in").click()
+        page.get_by_role("heading", name="Nodes").wait_for()
+
+        visit(page, f"flows/lab%2F{run.id}")
+        page.get_by_role("button", name="Retry").click()
+        expect(page.locator(".flow title")).to_have_text(["a: succeeded", "b: succeeded"], timeout=60_000)
+        assert {each.owner for each in admin.tasks.submissions(name=f"flow-{run.id}")} == {"lab"}
+
+        visit(page, f"tasks/{job.id}")
+        page.get_by_role("link", name="Run another like it").click()
+        with page.expect_response("**/tasks/submit") as sent:
+            page.get_by_role("button", name="Run", exact=True).click()
+        copy = admin.tasks.wait(sent.value.json()["id"])
+        assert (copy.owner, copy.state) == ("lab", "succeeded")

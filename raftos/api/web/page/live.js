@@ -36,6 +36,8 @@ export const via = computed(() => member.value ?? status.value?.nodes.find((node
 const LADDER = ["viewer", "user", "operator", "admin"];
 /** Whether a button for this role is worth showing; the server judges all the same. */
 export const may = (role) => LADDER.indexOf(me.value?.role) >= LADDER.indexOf(role);
+/** Whether the caller is a member or an owner of this team. */
+export const worksFor = (name) => Boolean(me.value?.teams?.some(({ team, rank }) => team === name && rank !== "reader"));
 
 // Asking
 

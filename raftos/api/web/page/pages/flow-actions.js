@@ -1,7 +1,7 @@
 // Retries or cancels a run as a whole. A driver task submits the new steps, after it has verified the run.
 
 import { Said, html, useState } from "../lib.js";
-import { command, may, me, query } from "../live.js";
+import { command, may, me, query, worksFor } from "../live.js";
 
 // As in raftos/client/flows.
 const EMPTY_JOB = "0aa1171c522c8be2a201f975f0a77b69088795787acb40fbede29c4ecfdd2876";
@@ -55,7 +55,8 @@ async function retry(run, steps) {
   const job = { manifest, role: "flow_driver", run: run.id, retried };
   const placement = { needs: { cpu: 0 }, where: { cli: "yes", launcher: "yes" }, lost_after_ms: 300_000 };
   const spec = { argv: [], job, access: "user", secrets, secret_files, ...placement };
-  await command("tasks/submit", { spec, name: driversOf(run).name });
+  const team = worksFor(run.owner) ? run.owner : undefined;
+  await command("tasks/submit", { spec, name: driversOf(run).name, team });
 }
 
 export function FlowActions({ run, steps, isRunning }) {
@@ -67,7 +68,7 @@ export function FlowActions({ run, steps, isRunning }) {
       (error) => setSaid({ bad: error.message }),
     );
   };
-  const isOwn = may("user") && run.owner === me.value.name;
+  const isOwn = may("user") && (run.owner === me.value.name || worksFor(run.owner));
   const ask = () => confirm(`Cancel all unfinished steps of ${run.name}?`) && act(cancel);
   const button = isRunning
     ? (isOwn || may("operator")) && html`<button class="quiet danger" onClick=${ask}>Cancel</button>`

@@ -1,4 +1,4 @@
-// Copies another user's job into the caller's job folder, because a job stores its outputs beside its manifest.
+// Copies a job into the job folder of its new owner, because a job stores its outputs beside its manifest.
 // The formats are those of raftos/launcher/layout.py.
 
 import { ask, command, me } from "../live.js";
@@ -22,9 +22,9 @@ async function hashesUnder(folder, hash) {
   return [hash, ...(JSON.stringify(indexes).match(HASHES) ?? [])];
 }
 
-/** Returns the path of the same manifest in the caller's folder. `env` has the variables that raftos has set. */
-export async function ownManifest(manifest, env) {
-  const root = `/.jobs/${escaped(me.value.name)}`;
+/** Returns the path of the same manifest in the team's or caller's folder. `env` has the variables that raftos has set. */
+export async function ownManifest(manifest, env, team) {
+  const root = `/.jobs/${escaped(team || me.value.works_as || me.value.name)}`;
   if (manifest.startsWith(`${root}/`)) return manifest;
   if (env.RAFTOS_FLOW_AFTER)
     throw new Error("This step reads the outputs of another user's flow, so only that user can copy it.");

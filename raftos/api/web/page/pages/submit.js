@@ -51,7 +51,7 @@ export function Submit({ from = BLANK }) {
       const other = optionsOf(form.get("options"));
       if (edited && !form.get("line").trim()) throw new Error("Enter a command.");
       const argv = edited ? ["sh", "-c", form.get("line")] : program;
-      const ownJob = job && { job: { ...job, manifest: await ownManifest(job.manifest, spec.env ?? {}) } };
+      const ownJob = job && { job: { ...job, manifest: await ownManifest(job.manifest, spec.env ?? {}, other.team) } };
       const done = await command("tasks/submit", {
         key: key.current ??= newKey(),
         ...other,
