@@ -287,6 +287,44 @@ def test_rejected_applications_change_nothing_and_block_no_other(job, admin, cap
     assert list(job.secrets) == ["shop"]
 
 
+def old_gateway_token(job, admin):
+    """Store a token without a policy, as the last release's chart did. Return its principal."""
+    admin.access.set_default_policy("unrestricted")
+    token = admin.access.create_token("viewer", name="gateway")
+    job.secrets["gateway"]["viewer"] = token.token
+    return f"token:{token.id}"
+
+
+def test_gateway_without_routes_gets_its_policy(job, admin):
+    principal = old_gateway_token(job, admin)
+    admin.access.set_default_policy("personal")
+    job.program["store_tokens"]("gateway=viewer")
+    assert policy(admin, "gateway").principals == (principal,)
+
+
+@pytest.mark.parametrize("grant", ["service:shop--", "kv:gateway/"])
+def test_gateway_keeps_its_routes_if_another_policy_has_that_name(job, admin, capsys, grant):
+    principal = old_gateway_token(job, admin)
+    admin.access.set_policy("gateway", read=[grant])
+    job.program["store_tokens"]("gateway=viewer")
+    assert principal in admin.access.policies().with_default
+    assert principal in capsys.readouterr().err
+
+
+def test_new_gateway_token_needs_a_policy_with_a_service(job, admin):
+    admin.access.set_policy("gateway", read=["kv:gateway/"])
+    with pytest.raises(SystemExit, match="grants no service"):
+        job.program["store_tokens"]("gateway=viewer")
+    assert not job.secrets["gateway"]
+
+
+def test_gateway_token_whose_name_is_taken_is_not_retried(job, admin, capfd):
+    admin.teams.create("gateway")
+    with pytest.raises(SystemExit, match="cannot create"):
+        job.program["store_tokens"]("gateway=viewer")
+    assert "a team is named gateway" in capfd.readouterr().err
+
+
 def test_helm_test_accepts_a_missing_backup_only_until_it_is_due(job, admin, monkeypatch):
     admin.backup.set_max_age(3600)
     wait_until("the alarm", lambda: admin.status().alarms)
