@@ -43,7 +43,7 @@ def _remedy(db: sqlite3.Connection, who: Identity, denial: MissingGrant) -> str:
     team = _team_with_access(db, who, denial)
     if team is None:
         return "ask an admin for a team, or to add the grant to your policy"
-    managers = " or ".join([*memberships.owners_of(db, team), "an admin"])
+    managers = memberships.managers_of(db, team)
     if who.principal.startswith("user:"):
         return f"{managers} can run `raftos team add {team} {quote(who.name)}`"
     return f"{managers} can run `raftos token create --role user --team {team}`"

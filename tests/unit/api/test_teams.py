@@ -360,3 +360,28 @@ def test_trigger_on_events_that_its_owner_cannot_read_is_rejected(lab):
                 await attempt
 
     lab(scenario)
+
+
+def test_every_kind_of_denial_says_who_can_add_the_caller(lab):
+    async def first(items):
+        return await anext(aiter(items))
+
+    async def scenario(it):
+        task = await submit(it.bob)
+        await it.bob.services.run("lab", ["true"], volumes=["data"])
+        await it.bob.triggers.add("lab", ["true"], cron="@daily")
+        await it.admin.access.attach_policy("unrestricted", "user:rex")
+        for attempt in (
+            lambda: first(it.eve.files.ls("/lab")),
+            lambda: first(it.eve.kv.list("lab/")),
+            lambda: it.eve.kv.get("lab/a", stale=True),
+            lambda: it.eve.files.purge("/lab"),
+            lambda: it.rex.tasks.cancel(task),
+            lambda: it.rex.services.stop("lab"),
+            lambda: it.rex.triggers.fire("lab"),
+            lambda: it.rex.volumes.remove("data"),
+        ):
+            with pytest.raises(Denied, match="ann or an admin can"):
+                await attempt()
+
+    lab(scenario)

@@ -77,6 +77,11 @@ def owners_of(db: sqlite3.Connection, team: str) -> list[str]:
     return [name for (name,) in db.execute(query, (team,))]
 
 
+def managers_of(db: sqlite3.Connection, team: str) -> str:
+    """Return who can add a user to a team, for an error message."""
+    return " or ".join([*owners_of(db, team), "an admin"])
+
+
 def tokens_of(db: sqlite3.Connection, team: str) -> list[str]:
     """Return the ids of a team's tokens."""
     query = "SELECT substr(principal, 7) FROM team_members WHERE team = ? AND principal GLOB 'token:*'"

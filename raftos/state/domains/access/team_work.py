@@ -34,7 +34,7 @@ def owner_of(
     if not memberships.exists(db, name):
         return memberships.missing(name)
     if principals.role_of(db, origin) != "admin" and not memberships.works_for(db, origin.principal, name):
-        managers = " or ".join([*memberships.owners_of(db, name), "an admin"])
+        managers = memberships.managers_of(db, name)
         return Rejected("denied", f"only a member can run work as the team {name}; {managers} can add you")
     # The role limit gives the work of a JWT or task credential the team's delegated uid.
     return WorkOwner(name, Origin(f"team:{name}", "user" if origin.delegate else None, origin.delegate))
@@ -59,6 +59,19 @@ def reject_other_owner(
         f"the {kind} {name} belongs to {shown(owner.name)}, and keeps its owner until an admin runs "
         f"`raftos {kind} chown {name} {team}`",
     )
+
+
+def reject_non_member(
+    db: sqlite3.Connection, caller: Origin, stored: Origin, subject: str
+) -> Rejected | None:
+    """Reject a caller who does not work for the team that owns `subject`. None if no team owns it."""
+    team = memberships.team_named_by(stored.principal)
+    if team is None or not principals.belongs_to(db, stored, stored.principal):
+        return None
+    if memberships.works_for(db, caller.principal, team):
+        return None
+    managers = memberships.managers_of(db, team)
+    return Rejected("denied", f"only a member of {team} can change {subject}; {managers} can add you")
 
 
 def reject_foreign(db: sqlite3.Connection, owner: Origin, needs: Iterable[Need]) -> Rejected | None:

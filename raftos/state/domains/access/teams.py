@@ -161,7 +161,7 @@ def reject_unless_manager(db: sqlite3.Connection, origin: OriginField, team: str
         or memberships.rank_in(db, caller.principal, team) == "owner"
     ):
         return None
-    managers = " or ".join([*memberships.owners_of(db, team), "an admin"])
+    managers = memberships.managers_of(db, team)
     return Rejected("denied", f"only an owner manages the team {team}; ask {managers}")
 
 

@@ -65,7 +65,7 @@ def editable(
         return Rejected("denied", "a JWT or task credential cannot change a service; use a login's own token")
     roles = ("operator", "admin") if by_operators or record.settings.mode == "external" else ("admin",)
     if not principals.is_owner(db, caller, record.origin) and principals.role_of(db, caller) not in roles:
-        return Rejected(
+        return team_work.reject_non_member(db, caller, record.origin, f"the service {name}") or Rejected(
             "denied", f"the service {name} belongs to {shown(record.owner)}; this needs the role {roles[0]}"
         )
     if record.removing:

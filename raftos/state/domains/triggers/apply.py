@@ -58,7 +58,7 @@ def editable(
     roles = ("operator", "admin") if by_operators else ("admin",)
     if principals.is_owner(db, caller, record.origin) or principals.role_of(db, caller) in roles:
         return record
-    return Rejected(
+    return team_work.reject_non_member(db, caller, record.origin, f"the trigger {name}") or Rejected(
         "denied", f"the trigger {name} belongs to {shown(record.owner)}; this needs the role {roles[0]}"
     )
 

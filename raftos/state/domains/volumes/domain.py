@@ -10,7 +10,7 @@ from msgspec.structs import astuple, replace
 from raftos.levels import OWN_NAMES_SINCE, VOLUME_PATHS_SINCE, VOLUMES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
-from raftos.state.domains.access import Origin, principals
+from raftos.state.domains.access import Origin, principals, team_work
 from raftos.state.domains.volumes.types import (
     ANSWERS,
     MAX_VOLUMES,
@@ -112,7 +112,10 @@ def editable(db: sqlite3.Connection, name: str, caller: Origin) -> Volume | Reje
             "conflict", f"write {volume.name} for your volume, or {name}.0 for that of {exact.owner!r}"
         )
     if not is_admin and not principals.controls(db, caller.principal, origin_of(volume)):
-        return Rejected("denied", f"the volume {volume.name} belongs to another owner; this needs an admin")
+        subject = f"the volume {volume.name}"
+        return team_work.reject_non_member(db, caller, origin_of(volume), subject) or Rejected(
+            "denied", f"{subject} belongs to another owner; this needs an admin"
+        )
     return _refuse_ambiguous(db, name, caller) or volume
 
 
