@@ -334,6 +334,7 @@ def test_key_of_a_removed_team_returns_no_task_to_the_next(lab):
     async def scenario(it):
         await it.eve.tasks.submit(["true"], key="daily")
         earlier = await it.ann.tasks.submit(["true"], key="daily", team="lab")
+        assert (await it.bob.tasks.submit(["true"], key="daily", team="lab")).id == earlier.id
         await it.ann.tasks.cancel(earlier.id)
         await it.admin.teams.delete("lab")
         await it.admin.teams.create("lab", owners=["bob"])

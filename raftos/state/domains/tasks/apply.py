@@ -52,7 +52,6 @@ from raftos.state.domains.tasks.metering import meter
 from raftos.state.domains.tasks.naming import identity_of, stored_key
 from raftos.state.domains.tasks.outputs import check_destination, store_outputs
 from raftos.state.domains.tasks.owners import LaunchCheck
-from raftos.state.domains.tasks.queries import submission_of_key
 from raftos.state.domains.tasks.repeats import check_repeat
 from raftos.state.domains.tasks.spec import (
     ASSIGNED,
@@ -128,10 +127,14 @@ def apply_callers_submit(db: sqlite3.Connection, command: Submit, context: Conte
 
 def _reject_inherited_key(db: sqlite3.Connection, key: str | None, team: Origin) -> Rejected | None:
     """Reject a key that would return the task of a removed team with the same name."""
-    holder = None if key is None else submission_of_key(db, key, team)
-    if holder is None or (holder.origin and principals.belongs_to(db, holder.origin, team.principal)):
+    if key is None:
         return None
-    return Rejected("denied", f"the key {shown(key or '')} is in use; choose another key")
+    row = db.execute(
+        "SELECT principal FROM submissions WHERE key = ?", (stored_key(db, key, team),)
+    ).fetchone()
+    if row is None or row[0] == principals.number_of(db, team.principal):
+        return None
+    return Rejected("denied", f"the key {shown(key)} is in use; choose another key")
 
 
 def apply_submit(
