@@ -61,23 +61,30 @@ class HashCache:
         self._has_changed = False
 
     def find(self, names: dict[bytes, str]) -> Iterator[tuple[str, str]]:
-        """Yield the name and digest of each known file, and take it out of `names`, by signature. Blocks."""
-        for signature, digest in _ENTRY.iter_unpack(self._read()):
-            name = names.pop(signature, None)
-            if name is None:
-                self._has_changed = True
-            else:
-                self._used += signature + digest
-                yield name, digest.hex()
+        """Yield the name and digest of each known file, and take it out of `names`, by signature.
 
-    def _read(self) -> memoryview:
+        Blocks. Call it before `put`.
+        """
+        entries = self._read()
+        end = 0
+        for signature, digest in _ENTRY.iter_unpack(entries):
+            name = names.pop(signature, None)
+            if name is not None:
+                _ENTRY.pack_into(entries, end, signature, digest)  # In place, to save memory.
+                end += _ENTRY.size
+                yield name, digest.hex()
+        self._has_changed = end < len(entries)
+        del entries[end:]
+        self._used = entries
+
+    def _read(self) -> bytearray:
         if self._file is not None:
-            with suppress(OSError):
-                content = memoryview(self._file.read_bytes())
-                entries = content[:-_CRC_BYTES]
-                if _crc_of(entries) == content[-_CRC_BYTES:]:
+            with suppress(OSError), self._file.open("rb") as file:
+                entries = bytearray(max(0, os.fstat(file.fileno()).st_size - _CRC_BYTES))
+                file.readinto(entries)
+                if _crc_of(entries) == file.read():
                     return entries
-        return memoryview(b"")
+        return bytearray()
 
     def put(self, signature: bytes, digest: str) -> None:
         """Cache a file's digest, unless it or the signature is empty."""
@@ -100,5 +107,5 @@ class HashCache:
                 part.unlink(missing_ok=True)
 
 
-def _crc_of(entries: bytes | memoryview) -> bytes:
+def _crc_of(entries: bytes | bytearray) -> bytes:
     return zlib.crc32(entries).to_bytes(_CRC_BYTES)

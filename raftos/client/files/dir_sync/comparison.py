@@ -57,24 +57,29 @@ def sha256_of(file: Path) -> str:
 class Comparison:
     """The fingerprints of both sides, and a copy of the record, by name."""
 
-    def __init__(self, listing: Listing, seen: dict[str, Seen]) -> None:
+    def __init__(self, listing: Listing, seen: dict[str, Seen], cache: HashCache) -> None:
+        """Take the fingerprints that need no reading. Blocks."""
         self.listing = listing
+        self._cache = cache
+        # A dictionary that starts with all its keys leaves no smaller tables behind as garbage.
+        self.local = dict.fromkeys(listing.local.nodes, ABSENT)
+        self._look_up()
+        self.stored = dict.fromkeys(listing.stored.nodes, ABSENT)
+        for name, entry in listing.stored.nodes.items():
+            self.stored[name] = fingerprint_of(entry)
         self.seen = dict(seen)
-        self.local: dict[str, str] = {}
-        self.stored = {name: fingerprint_of(entry) for name, entry in listing.stored.nodes.items()}
 
-    async def complete(self, core: Core, cache: HashCache, *, is_mirror: bool) -> None:
+    async def complete(self, core: Core, *, is_mirror: bool) -> None:
         """Fingerprint the local side, and resolve what an interrupted sync has left in the record."""
         listing = self.listing
-        await asyncio.to_thread(self._look_up, cache)
         unread = []
         for name, entry in listing.local.nodes.items():
-            if name in self.local:
+            if self.local[name]:
                 continue
             self.local[name] = fingerprint_of(entry)
             if not (entry.is_folder or entry.is_link) and self._needs_digest(name, is_mirror):
                 unread.append(name)
-        await self._hash(unread, cache)
+        await self._hash(unread)
         for name, seen in self.seen.items():
             if seen.changing:
                 self.seen[name] = self._resolve(name, seen)
@@ -84,15 +89,16 @@ class Comparison:
             if not (entry.sha256 or entry.is_folder):
                 await self._compare_multipart(core, name)
 
-    def _look_up(self, cache: HashCache) -> None:
+    def _look_up(self) -> None:
         """Take the digests that the cache has. Blocks."""
         names = {entry.signature: name for name, entry in self.listing.local.nodes.items() if entry.signature}
-        for name, digest in cache.find(names):
+        for name, digest in self._cache.find(names):
             self._set_digest(name, digest)
 
     def _set_digest(self, name: str, digest: str) -> None:
-        stored = self.stored.get(name)
-        self.local[name] = stored if stored == digest else digest  # One copy of the text saves memory.
+        stored = self.listing.stored.nodes.get(name)
+        # One copy of the text saves memory.
+        self.local[name] = stored.sha256 if stored is not None and stored.sha256 == digest else digest
 
     def _resolve(self, name: str, seen: Seen) -> Seen:
         is_local = seen.changing == "local"
@@ -119,14 +125,14 @@ class Comparison:
         has_recorded_digest = bool(seen.local) and not seen.local.startswith(STAMP)
         return size_bytes < SMALL_BYTES or has_recorded_digest or seen.changing == "local"
 
-    async def _hash(self, names: Sequence[str], cache: HashCache) -> None:
+    async def _hash(self, names: Sequence[str]) -> None:
         nodes = self.listing.local.nodes
 
         def read(batch: Sequence[str]) -> None:
             for name in batch:
                 self.listing.check_open(name)  # A later writer changes the times.
                 if digest := sha256_of(self.listing.local_path(name)):
-                    cache.put(nodes[name].signature, digest)
+                    self._cache.put(nodes[name].signature, digest)
                     self._set_digest(name, digest)
 
         small = [name for name in names if nodes[name].size_bytes < SMALL_BYTES]

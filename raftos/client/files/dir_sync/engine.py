@@ -13,6 +13,7 @@ import os
 import stat
 from collections.abc import Container, Sequence
 from contextlib import AsyncExitStack, nullcontext, suppress
+from itertools import chain
 from pathlib import Path
 
 import msgspec
@@ -274,8 +275,8 @@ class Sync:
             listing.skip_unwritable(self._recorded)
         doubts, place = self._find_doubts(scope, place)
         is_mirror = not options.both and (options.force or is_first)
-        self._compared = compared = Comparison(listing, self._recorded)
-        await compared.complete(self._core, self._cache, is_mirror=is_mirror)
+        self._compared = compared = await asyncio.to_thread(Comparison, listing, self._recorded, self._cache)
+        await compared.complete(self._core, is_mirror=is_mirror)
         if options.both and not options.force:
             trust.require_files(compared, has_other_files=await self._has_other_files(scope))
         self._forgotten = trust.distrust(compared, self._recorded, doubts)
@@ -625,10 +626,8 @@ class Sync:
         if work.side != "stored":
             # Adding or deleting an entry changes the time of a local directory.
             outdated = new_or_different | {*parents_of([*work.send, *work.delete])}
-        on_both_sides = {*plan.same, *self._upload.done, *self._download.done}
-        return [
-            name for name in sorted(outdated & on_both_sides) if name in source and source[name].is_folder
-        ]
+        on_both_sides = outdated.intersection(chain(plan.same, self._upload.done, self._download.done))
+        return [name for name in sorted(on_both_sides) if name in source and source[name].is_folder]
 
 
 def _count_files(nodes: dict[str, TreeEntry], names: Sequence[str]) -> int:

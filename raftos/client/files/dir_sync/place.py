@@ -8,6 +8,7 @@ from __future__ import annotations
 import ctypes
 import os
 import struct
+import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -126,7 +127,9 @@ def _unmarked_id(directory: Path) -> str:
     kind = filesystem_type(directory)
     # The first write to a directory of a container's image changes its birth time.
     birth = None if kind == "overlay" else birth_time(directory)
-    fsid = os.statvfs(directory).f_fsid if kind in _LASTING_FSID else 0
+    fsid = 0
+    if sys.platform == "linux" and kind in _LASTING_FSID:
+        fsid = os.statvfs(directory).f_fsid
     return f"{birth or directory.stat().st_ino} {fsid}"
 
 

@@ -265,16 +265,18 @@ def _write(file: Path, changes: Mapping[str, Seen], place: Place | None) -> None
 
 def _entries_of(rows: sqlite3.Cursor, listing: Listing) -> dict[str, Seen]:
     """Decode rows. They share their names and digests with the listing, which halves their memory."""
-    stored_nodes = listing.stored.nodes
-    names = {name: name for name in stored_nodes}
-    entries = {}
-    for encoded, local, stored, *rest in rows:
+    nodes = listing.stored.nodes
+    entries = dict.fromkeys(nodes, UNSEEN)  # An assignment keeps these keys.
+    modes: dict[int | None, int | None] = {}
+    for encoded, local, stored, mode, *rest in rows:
         name = encoded.decode(*_ENCODING)
-        listed = stored_nodes.get(name)
+        listed = nodes.get(name)
         if listed is not None and local == stored == listed.sha256:
-            entries[names[name]] = Seen(listed.sha256, listed.sha256, *rest)
+            entries[name] = Seen(listed.sha256, listed.sha256, modes.setdefault(mode, mode), *rest)
         else:
-            entries[name] = Seen(local, stored, *rest)
+            entries[name] = Seen(local, stored, mode, *rest)
+    for name in [name for name, seen in entries.items() if seen is UNSEEN]:
+        del entries[name]
     return entries
 
 
