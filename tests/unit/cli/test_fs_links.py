@@ -11,7 +11,7 @@ import pytest
 from raftos import Client
 from raftos.client import contexts
 from raftos.client.files import hash_cache
-from raftos.client.files.dir_sync import comparison
+from raftos.client.files.dir_sync import comparison, disks
 from tests.trees import read, write
 
 pytestmark = pytest.mark.usefixtures("file_cluster")
@@ -183,6 +183,7 @@ def test_include_and_exclude_from(raftos):
 
 
 def test_unchanged_tree_is_not_read_again(raftos, monkeypatch):
+    monkeypatch.setattr(disks, "filesystem_type", lambda _path: "ext4")  # Nothing is cached on tmpfs.
     hashed, sha256_of = [], comparison.sha256_of
     monkeypatch.setattr(comparison, "sha256_of", lambda file: hashed.append(file.name) or sha256_of(file))
     monkeypatch.setattr(hash_cache, "RECENT_NS", 3600 * 10**9)
