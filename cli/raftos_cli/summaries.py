@@ -42,7 +42,7 @@ SUMMARIES = {
     "recover": "Recover from permanent quorum loss using one member.",
     "login": "Log in to the cluster at HOST and save it as a context.",
     "logout": "Revoke the current context's token and remove the context.",
-    "whoami": "Show the name and role of the current token.",
+    "whoami": "Show the name, role and teams of the current token.",
     "context": "Manage saved cluster connections (contexts).",
     "user": "Manage users who log in with a password.",
     "team": "Manage teams, which share data and work.",

@@ -44,8 +44,8 @@ def test_users_take_turns_within_their_limits(cluster, tmp_path):
             ann.tasks.submit(["true"])
         assert "no limits" in cluster.cli("policy", "limit", "unrestricted", "--reset").stdout
 
-        cluster.cli("policy", "set", "idle")
-        cluster.cli("policy", "default", "idle")
+        principal = ann.access.dependents().principal
+        cluster.cli("policy", "detach", "unrestricted", principal)
         waits_for(ann, array, "the grant `tasks`")
-        cluster.cli("policy", "default", "unrestricted")
+        cluster.cli("policy", "attach", "unrestricted", principal)
         ann.tasks.cancel(array.id)

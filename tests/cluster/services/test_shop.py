@@ -44,12 +44,7 @@ class Shop:
         self.edit("5432", str(self.sql_port))
         self.edit("6379", str(self.redis_port))
         assert cluster.cli("policy", "set", "shop", "--write", "secret:shop/").exit_code == 0
-        assert (
-            cluster.cli(
-                "user", "put", "owner", "--role", "user", "--policy", "unrestricted", stdin=b"a long password"
-            ).exit_code
-            == 0
-        )
+        assert cluster.cli("user", "put", "owner", "--role", "user", stdin=b"a long password").exit_code == 0
         for policy in ("shop", "unrestricted"):
             assert cluster.cli("policy", "attach", policy, "user:owner").exit_code == 0
         with cluster.client() as client:

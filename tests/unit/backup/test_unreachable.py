@@ -47,7 +47,8 @@ def interrupt_upload(served, client):
 
 
 def expire_copies(served, client):
-    submit(served, files.Mkdir("/bucket", keep_ms=0))
+    client.files.mkdir("/bucket")
+    client.files.set("/bucket", keep_s=0)
     for path in ("/bucket/file", "/bucket/folder/deep/file"):
         client.files.put(path, SECRET)
     client.files.rm("/bucket/file")

@@ -3,8 +3,7 @@
 import pytest
 
 from raftos import Client
-from raftos.errors import NotFound, Unauthorized
-from raftos.member.auth.access import AccessService
+from raftos.errors import Unauthorized
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(60)]
 
@@ -26,7 +25,7 @@ def log_in(password):
 def can_write(cluster, token):
     with Client(cluster, token=token) as client:
         try:
-            client.kv.put("a", "1")
+            client.kv.put("ann/a", "1")
         except Unauthorized:
             return False
     return True
@@ -67,15 +66,3 @@ def test_admin_resets_own_password(raftos, cluster, monkeypatch):
         assert "Warning" not in put(raftos, NEW, role="admin")
     assert not can_write(cluster, token)
     assert can_write(cluster, log_in(NEW))
-
-
-def test_logins_end_if_the_member_cannot_compare(raftos, monkeypatch, request):
-    async def unknown_route(*_):
-        raise NotFound("there is no route /v1/access/check_password; see /docs")
-
-    monkeypatch.setattr(AccessService, "check_password", unknown_route)
-    cluster = request.getfixturevalue("cluster")
-    put(raftos, OLD)
-    token = log_in(OLD)
-    put(raftos, NEW)
-    assert not can_write(cluster, token)

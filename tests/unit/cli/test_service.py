@@ -1,5 +1,7 @@
 """`raftos service` on members without agents."""
 
+import sqlite3
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
@@ -7,6 +9,7 @@ import pytest
 from raftos.state.domains.agents import Agent
 from raftos.state.domains.services import lost
 from raftos.state.domains.tasks import Task
+from raftos.state.domains.tasks.queries import ended_without_report
 
 
 def test_variable_values_are_never_printed(raftos, cluster):
@@ -39,6 +42,14 @@ def test_stop_fails_only_for_an_end_that_the_node_did_not_report(
     async def nodes(_core):
         return {"a1": node}
 
+    def with_stored_task(_db, number):
+        with closing(sqlite3.connect(":memory:")) as copy:
+            copy.execute("CREATE TABLE tallies (name, value)")
+            copy.execute("CREATE TABLE tasks (id, exit_code, reason)")
+            copy.execute("INSERT INTO tasks VALUES (?, ?, ?)", (number, exit_code, reason))
+            return ended_without_report(copy, number)
+
+    monkeypatch.setattr(lost.queries, "ended_without_report", with_stored_task)
     monkeypatch.setattr("raftos.client.unconfirmed._nodes", nodes)
     monkeypatch.setattr(lost, "_nodes", lambda _: [node])
     monkeypatch.setattr(lost, "_instances", lambda _, state: [task] if state == task.state else [])

@@ -42,8 +42,7 @@ def tags_of(s3, bucket, key):
 
 def personal_client(served, name):
     with Client([served.endpoint], token=TOKEN) as admin:
-        made = admin.access.create_token("user", policies=["unrestricted"], name=name)
-        admin.access.attach_policy("personal", f"token:{made.id}")
+        made = admin.access.create_token("user", policies=["personal"], name=name)
     return served.client(made.token)
 
 

@@ -53,7 +53,7 @@ def test_token_reads_only_the_inputs_and_only_with_the_owners_grant(tmp_path):
         for path in ("/in/a", "/in/other"):
             assert await status(f"{path}?content={contents['/in/other']}&proof={proof}") == 403
         await admin.access.set_policy("narrow", write=["tasks", "files:/.jobs/{user}"])
-        await admin.access.attach_policy("narrow", "user:ann")
+        await admin.access.put_user("ann", "user", policies=["narrow"])
         assert await status(f"{own}&proof={proof}") == 403
 
     run(tmp_path, scenario)

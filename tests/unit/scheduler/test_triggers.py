@@ -52,7 +52,7 @@ def world(tmp_path):
     enabled(made.machine)
     made.now_ms += 90_000 - made.now_ms % 60_000
     made.reader = made.keep_reader()
-    made.ok(access.PutUser("ann", "user"))
+    made.ok(access.PutUser("ann", "user", policies=("unrestricted",)))
     yield made
     made.close()
 

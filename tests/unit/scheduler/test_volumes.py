@@ -98,7 +98,7 @@ def test_volume_has_one_owner(world):
 
 def test_each_owner_has_its_own_volume_names(world):
     state, user = world.state, Origin("user:first")
-    state.ok(PutUser("first", "user"))
+    state.ok(PutUser("first", "user", policies=("unrestricted",)))
     world.put("x", name="theirs", extra={**DATA, "origin": user})
     for program in "xy":
         world.put(program, extra=DATA)

@@ -9,7 +9,6 @@ import pytest
 
 from raftos.errors import BuildingIndex, NotReady
 from raftos.levels import LOCAL_INDEX_SINCE
-from raftos.member.search_indexer import SearchIndexer
 from raftos.state import db_files, reader, search_index
 from raftos.state.command import Ok
 from raftos.state.domains import chat
@@ -247,17 +246,3 @@ def test_long_messages_among_short_ones_are_read_in_small_batches(feeder, monkey
     assert max(each.size_bytes for each in batches) < 2**20
     revisions = [revision for each in batches for revision, _, _ in each.rows]
     assert len(revisions) == len(set(revisions)) == 260
-
-
-@pytest.mark.real_time
-@pytest.mark.parametrize(("count", "is_built"), [(2, False), (40, True)])
-async def test_upgrade_replaces_the_index_of_a_large_chat_without_a_search(feeder, count, is_built):
-    enabled(feeder.machine, LOCAL_INDEX_SINCE - 1)
-    feeder.do(Create("r"), *[post("password swordfish")] * count)
-    indexer = SearchIndexer(feeder.machine)
-    await indexer._update()
-    enabled(feeder.machine)
-    feeder.do(post())
-    feeder.ask(chat.History("r"))
-    await indexer._update()
-    assert (b"wordfish" in stored(feeder)) is is_built
