@@ -12,6 +12,7 @@ import yaml
 from tests.deploy.kubernetes import DOMAIN
 from tests.deploy.manifests import DEPLOY
 from tests.deploy.manual import VERSIONS, background
+from tests.deploy.old_access import PROMETHEUS_TOKEN
 from tests.deploy.tools import program
 
 APPLICATION = Path(__file__).with_name("application.py")
@@ -70,7 +71,7 @@ class Prometheus:
 
     def __init__(self, release):
         self._cluster = release.cluster
-        release.follow("monitoring.md", "--name prometheus")
+        release.run(f"{PROMETHEUS_TOKEN} > token\nraftos token ca > ca.pem")
         config = yaml.safe_load((DEPLOY / "prometheus/prometheus.yml").read_text())
         config["global"] = {"scrape_interval": f"{SCRAPE_S}s", "evaluation_interval": f"{SCRAPE_S}s"}
         config["rule_files"] = ["deploy/prometheus/alerts.yml"]
@@ -87,7 +88,7 @@ class Prometheus:
         command = f"unshare --mount sh -c 'mount --bind resolv.conf /etc/resolv.conf && {server}'"
         return background(self._cluster, command, f"curl -f --noproxy '*' {PROMETHEUS}/-/ready")
 
-    def _query(self, expression):
+    def query(self, expression):
         data = shlex.quote(f"query={expression}")
         response = self._cluster.run(
             f"curl -f --noproxy '*' --data-urlencode {data} {PROMETHEUS}/api/v1/query"
@@ -98,11 +99,11 @@ class Prometheus:
         """Wait until a new scrape of each member shows it ready and without an alarm."""
         fresh = f"raftos_ready == 1 and timestamp(raftos_ready) > {time.time()}"
         deadline_s = time.monotonic() + RECOVERY_S
-        while len(self._query(f"({fresh}) unless on (instance) raftos_alarm == 1")) != replicas:
-            assert time.monotonic() < deadline_s, self._query("up == 0 or raftos_alarm == 1")
+        while len(self.query(f"({fresh}) unless on (instance) raftos_alarm == 1")) != replicas:
+            assert time.monotonic() < deadline_s, self.query("up == 0 or raftos_alarm == 1")
             time.sleep(1)
 
     def serious_alerts(self, since_s):
         """Return the alerts of an outage or a fault that have fired since a Unix time."""
         alerts = f'ALERTS{{alertstate="firing", alertname=~"{NEVER_FIRING}"}}'
-        return self._query(f"max_over_time({alerts}[{time.time() - since_s:.0f}s])")
+        return self.query(f"max_over_time({alerts}[{time.time() - since_s:.0f}s])")

@@ -140,6 +140,7 @@ class Release:
         while not self._is_rolled_out() or self.tried(check).returncode:
             assert time.monotonic() < deadline_s, self.tried(f"kubectl get pods\n{check}")
             time.sleep(POLL_S)
-        versions = [node["version"] for node in self.read("raftos status")["nodes"] if node["role"] != "none"]
+        nodes = self.read("raftos status")["nodes"]
+        versions = [node["version"] for node in nodes if node["role"] not in {"agent", "none"}]
         assert versions == [self.expected.version] * self.expected.replicas
         self.history[self._deployed()] = self.expected
