@@ -1,11 +1,13 @@
 """A bucket retains what the command line deletes or replaces, and frees what S3's clients do."""
 
+import shutil
 from contextlib import closing
 
 import pytest
 
 from raftos.client import Client
 from raftos.errors import NotFound
+from tests.trees import write
 from tests.unit.api.harness import TOKEN
 from tests.unit.gateways.s3_harness import MIB, Served, s3
 
@@ -82,3 +84,26 @@ def test_moved_bucket_still_retains(served, fs):
     fs.mv("/docs", "/archive/docs")
     fs.rm("/archive/docs/sub/a")
     assert is_retained(served, fs, "/archive/docs/sub/a")
+
+
+def test_folder_that_a_sync_has_deleted_returns_with_its_mode(served, fs, tmp_path, monkeypatch):
+    monkeypatch.setenv("RAFTOS_HOME", str(tmp_path / "home"))
+    site = tmp_path / "site"
+    write({site / "private/key": "key", site / "index": ""})
+    (site / "private").chmod(0o700)
+    fs.sync(site, "/docs/site")
+    shutil.rmtree(site / "private")
+    fs.sync(site, "/docs/site", delete=True)
+    served.expire()
+    [deleted] = fs.deleted("/docs")
+    fs.restore_at("/docs", deleted.deleted_ms)
+    fs.sync(site, "/docs/site", down=True)
+    assert (site / "private").stat().st_mode & 0o777 == 0o700
+
+
+def test_deletion_stays_in_the_history_of_a_file_that_was_created_again(served, fs):
+    fs.rm("/docs/sub/a")
+    fs.put("/docs/sub/a", b"second")
+    history = list(fs.log("/docs/sub/a"))
+    served.expire()
+    assert list(fs.log("/docs/sub/a")) == history

@@ -174,7 +174,7 @@ def add_to(
     Returns the new version number and the change in the file's size in bytes.
     """
     if spot.file is None:
-        (file, version) = _create_file(db, chain, spot, ids, context)
+        (file, version) = _create_file(db, chain, spot, ids, context, by_s3=by_s3)
         before = 0
     else:
         file = spot.file
@@ -188,7 +188,7 @@ def add_to(
 
 
 def _create_file(
-    db: sqlite3.Connection, chain: list[Folder], spot: Spot, ids: Ids, context: Context
+    db: sqlite3.Connection, chain: list[Folder], spot: Spot, ids: Ids, context: Context, *, by_s3: bool
 ) -> tuple[int, int]:
     """Create a file at an unused path; return its id, and the highest version that the path has had."""
     deleted = deleted_files(db, spot.path, context)
@@ -203,7 +203,7 @@ def _create_file(
         inode = ids.mint() if context.level >= INODES_SINCE else None
         record_file_return(db, spot.path, last.removal, context)
         remove_from_trash(db, last.removal, spot.path, context)
-        supersede(db, spot.path, file, rules_of(chain).keep_ms, context)
+        supersede(db, spot.path, file, retention_ms(db, chain, context, by_s3=by_s3), context)
     link(db, chain[-1].number, spot.name, file, context, inode)
     return file, max(each.version for each in deleted) if deleted else 0
 
@@ -554,7 +554,7 @@ def apply_remove(db: sqlite3.Connection, command: Remove, context: Context, tidy
         size_bytes = folder.size_bytes
         _detach_folder(db, folder, spot, context)
         if empty:
-            delete_empty_folder(db, [*spot.chain, folder], context)
+            delete_empty_folder(db, [*spot.chain, folder], context, by_s3=bool(command.by_s3))
         else:
             keep_ms = retention_ms(db, [*spot.chain, folder], context)
             retain_folder(db, spot.path, folder.number, size_bytes, keep_ms, context)

@@ -10,6 +10,7 @@ import sqlite3
 
 from raftos.levels import RESTORE_AT_SINCE
 from raftos.state.domain import Context
+from raftos.state.domains.files.bucket_retention import retention_ms
 from raftos.state.domains.files.retention import EMPTY_FOLDER, FILE, add_to_trash
 from raftos.state.domains.files.spec import parts_of
 from raftos.state.domains.files.tree import (
@@ -19,7 +20,6 @@ from raftos.state.domains.files.tree import (
     find,
     is_empty,
     path_of,
-    rules_of,
     unlink,
 )
 
@@ -39,11 +39,13 @@ _ATTRIBUTES = "SELECT mode, uid, gid FROM file_folders WHERE id = ? AND coalesce
 _SET_ATTRIBUTES = "UPDATE file_folders SET mode = ?, uid = ?, gid = ? WHERE id = ?"
 
 
-def delete_empty_folder(db: sqlite3.Connection, chain: list[Folder], context: Context) -> None:
+def delete_empty_folder(
+    db: sqlite3.Connection, chain: list[Folder], context: Context, *, by_s3: bool = False
+) -> None:
     """Delete the last folder of `chain`, which is already unlinked."""
     folder = chain[-1].number
     if context.level >= RESTORE_AT_SINCE and db.execute(_IS_EXPLICIT, (folder,)).fetchone():
-        keep_ms = rules_of(chain).keep_ms
+        keep_ms = retention_ms(db, chain, context, by_s3=by_s3)
         add_to_trash(db, path_of(db, folder), EMPTY_FOLDER, folder, keep_ms, context, _TRASH_IDS + folder)
     else:
         drop_folder(db, folder, context)
