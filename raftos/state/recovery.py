@@ -19,13 +19,18 @@ from raftos.state.domain import Context
 from raftos.state.domains import access, cluster
 from raftos.state.domains.access import principals
 from raftos.state.domains.table import DOMAINS
-from raftos.state.tally import CLOCK_AHEAD, EVENTS_DROPPED, EVENTS_RESUMED, SKIPPED
+from raftos.state.tally import (
+    CLOCK_AHEAD,
+    EPOCH_MS,
+    EVENTS_DROPPED,
+    EVENTS_RESUMED,
+    REVISIONS_PER_MS,
+    SKIPPED,
+)
 
 RESTORED = "cluster.restored"
 """A tally that is 1 from a restore until the new cluster's first entry."""
 
-EPOCH_MS = 1_735_689_600_000
-REVISIONS_PER_MS = 5
 MAX_FLOOR = 2**43 - 2**39
 """A task's key is `revision << 20`, in 63 bits. The clock reaches this in 2077."""
 SKIPPED_PRINCIPALS = 10_000

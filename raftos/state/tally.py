@@ -46,6 +46,9 @@ CREATE TABLE IF NOT EXISTS tallies (
 STATE_BYTES = "state.bytes"
 EVENTS_DROPPED = "events.dropped"
 EVENTS_RESUMED = "events.resumed"
+EPOCH_MS = 1_735_689_600_000
+REVISIONS_PER_MS = 5
+"""A restore or a recovery resumes at this multiple of the time since `EPOCH_MS`; see `recovery`."""
 SKIPPED = 1_000_000_000
 """The step of the revision in a restore or a recovery if the clock is wrong.
 

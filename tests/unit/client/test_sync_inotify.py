@@ -57,6 +57,26 @@ def test_unreadable_directory_hides_no_edit_and_is_watched_once_readable(tree, m
     assert names(tree) == {"/d1-private/file"}
 
 
+def test_subdirectories_are_watched_once_their_parent_can_be_entered(tree, monkeypatch):
+    add_watch = INotify.add_watch
+
+    def denying(inotify, path, mask):
+        if not path.parent.stat().st_mode & 0o100:  # The tests may run as root.
+            raise OSError(errno.EACCES, os.strerror(errno.EACCES))
+        return add_watch(inotify, path, mask)
+
+    monkeypatch.setattr(INotify, "add_watch", denying)
+    write({"d0/deep/file": ""})
+    Path("d0").chmod(0o644)
+    names(tree)
+    Path("d0").chmod(0o755)
+    assert tree.read(0, 0) == [("/d0", False)]
+    write({"d0/deep/file": ""})
+    assert names(tree) == {"/d0/deep/file"}
+    Path("d0").chmod(0o700)
+    assert tree.read(0, 0) == [("/d0", True)]
+
+
 def test_new_and_moved_directories_are_watched_under_their_names(tree):
     names(tree)
     write({"new/deep/file": ""})

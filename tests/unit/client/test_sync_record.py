@@ -241,8 +241,8 @@ def test_failed_sync_names_its_conflict_copies(synced, monkeypatch):
 def test_only_one_way_syncs_work_without_a_writable_home(synced, monkeypatch):
     async def scenario(_api, fs):
         monkeypatch.setenv("RAFTOS_HOME", os.devnull)
-        write({"local/a": "new", "copy/a": "old"})
-        assert not (await fs.sync("local", "/d")).recorded
+        write({"site/a": "new", "copy/a": "old"})
+        assert not (await fs.sync("site", "/d")).recorded
         with pytest.raises(RaftosError, match="--no-trash"):
             await fs.sync("copy", "/d", down=True)
         assert read("copy") == FILES | {"a": "old"}

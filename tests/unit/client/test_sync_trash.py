@@ -90,6 +90,16 @@ def test_trash_is_bounded_in_age_and_size_except_for_its_latest_run(tmp_path, mo
     assert ages_in(folder) == ["2", "4", "mine", "model"]
 
 
+def test_two_way_sync_also_expires_the_trash_of_earlier_downloads(synced):
+    async def scenario(_api, fs):
+        folder = hash_cache.cache_folder() / "trash"
+        old_run(folder, 31, 1)
+        await fs.sync("local", "/d", both=True)
+        assert not ages_in(folder)
+
+    synced(scenario)
+
+
 def test_copy_to_another_disk_does_not_fill_it(tmp_path, monkeypatch):
     write({tmp_path / "large": "x" * 60_000})
     monkeypatch.setattr(shutil, "disk_usage", lambda _path: SimpleNamespace(free=100_000))

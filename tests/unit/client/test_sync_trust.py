@@ -2,8 +2,10 @@
 
 # ruff: noqa: ASYNC240 - the test is the user, who edits files between the calls
 
+import os
 import shutil
 import sqlite3
+import sys
 from contextlib import closing
 from pathlib import Path
 
@@ -14,6 +16,7 @@ from raftos.client.files.dir_sync import engine, marker
 from raftos.client.files.dir_sync.record import locked
 from raftos.common.home import home
 from raftos.errors import Conflict, InvalidInput, RaftosError
+from raftos.state.recovery import raised
 from tests.trees import read, write
 from tests.unit.api.restricted import client_of, restricted_token, run
 from tests.unit.client.sync_history import Past
@@ -108,6 +111,19 @@ def test_narrowed_grant_deletes_nothing(synced, options):
     synced(scenario)
 
 
+@pytest.mark.parametrize("options", [{"both": True}, {"delete": True}])
+def test_locale_that_cannot_spell_a_name_deletes_nothing(synced, monkeypatch, options):
+    async def scenario(_api, fs):
+        write({"local/Büro/plan": "plan"})
+        await fs.sync("local", "/d", **options)
+        monkeypatch.setattr(sys, "getfilesystemencoding", lambda: "ascii")
+        Path("local/Büro").rename(os.fsdecode(b"local/B\xfcro"))  # That locale cannot decode the name.
+        assert "/d/Büro" in names_of(await fs.sync("local", "/d", **options))
+        assert await fs.cat("/d/Büro/plan") == b"plan"
+
+    synced(scenario)
+
+
 def test_incomplete_copy_deletes_nothing(synced):
     async def scenario(_api, fs):
         shutil.copytree("local", "copy", ignore=shutil.ignore_patterns("b"))
@@ -127,6 +143,33 @@ def test_upload_from_a_copy_of_a_shared_directory_keeps_what_differs(synced, lef
         shutil.copytree("original", "local", ignore=shutil.ignore_patterns(*left_out))
         write({"local/a": "older"})
         assert names_of(await fs.sync("local", "/d", delete=True)) == ["/d/a", "/d/b"]
+
+    synced(scenario)
+
+
+@pytest.mark.parametrize("damage", [Path.unlink, lambda file: file.write_bytes(b"")])
+def test_upload_from_a_shared_directory_without_its_record_keeps_what_differs(synced, damage):
+    """An interrupted copy can have the marker's id, and neither the record nor all files."""
+
+    async def scenario(_api, fs):
+        [record] = Path("local").glob(".raftos-sync/*.record")
+        damage(record)
+        Path("local/b").unlink()
+        await fs.put("/d/a", b"theirs")
+        for _ in range(2):
+            assert names_of(await fs.sync("local", "/d", delete=True)) == ["/d/a", "/d/b"]
+
+    synced(scenario)
+
+
+def test_record_in_the_directory_is_not_ignored_without_a_writable_home(synced, monkeypatch):
+    async def scenario(_api, fs):
+        await fs.put("/d/a", b"theirs")
+        monkeypatch.setenv("RAFTOS_HOME", os.devnull)
+        with pytest.raises(RaftosError, match="set RAFTOS_HOME"):
+            await fs.sync("local", "/d")
+        assert await fs.cat("/d/a") == b"theirs"
+        assert (await fs.sync("local", "/elsewhere")).sent == len(FILES)
 
     synced(scenario)
 
@@ -168,17 +211,38 @@ def test_rolled_back_directory_gets_the_newer_files_again(synced):
     synced(scenario)
 
 
-def test_record_of_0_12_is_taken_over(synced):
-    """The rows and the place are cut down to what that version stored, where it stored them."""
+async def sync_as_0_12(fs):
+    """Download `old`, and return its record, cut down to what that version stored."""
+    await fs.sync("old", "/d", down=True)
+    [record] = home().glob("sync/*.record")
+    with closing(sqlite3.connect(record)) as db, db:
+        db.execute("ALTER TABLE seen DROP COLUMN is_downloaded")
+        place = msgspec.msgpack.decode(db.execute("SELECT encoded FROM place").fetchone()[0])
+        old = {name: place[name] for name in ("identity", "mounts", "folder", "path", "inode")}
+        db.execute("UPDATE place SET encoded = ?", (msgspec.msgpack.encode(old),))
+    return record
 
+
+def history_at(wall_s):
+    return raised(0, int(wall_s * 1000))
+
+
+def test_recovery_after_the_last_sync_of_0_12_needs_a_merge(synced, past):
     async def scenario(_api, fs):
-        await fs.sync("old", "/d", down=True)
-        [record] = home().glob("sync/*.record")
-        with closing(sqlite3.connect(record)) as db, db:
-            db.execute("ALTER TABLE seen DROP COLUMN is_downloaded")
-            place = msgspec.msgpack.decode(db.execute("SELECT encoded FROM place").fetchone()[0])
-            old = {name: place[name] for name in ("identity", "mounts", "folder", "path", "inode")}
-            db.execute("UPDATE place SET encoded = ?", (msgspec.msgpack.encode(old),))
+        record = await sync_as_0_12(fs)
+        await lose_writes(fs)
+        past.recoveries = history_at(record.stat().st_mtime + 1)
+        with pytest.raises(InvalidInput, match=r"recovered.*--force"):
+            await fs.sync("old", "/d", both=True)
+        assert read("old") == FILES
+
+    synced(scenario)
+
+
+def test_record_of_0_12_is_taken_over(synced, past):
+    async def scenario(_api, fs):
+        record = await sync_as_0_12(fs)
+        past.recoveries = history_at(record.stat().st_mtime - 1)
         write({"old/a": "mine"})
         await fs.put("/d/b", b"theirs")
         done = await fs.sync("old", "/d", both=True)
@@ -215,6 +279,18 @@ def test_users_of_one_directory_share_its_record_and_lock(synced, monkeypatch, t
                 await impatient.files.sync("local", "/d", both=True)
         Path("local/a").unlink()
         assert (await fs.sync("local", "/d", both=True)).deleted == 1
+
+    synced(scenario)
+
+
+def test_users_of_one_directory_share_its_unreported_conflicts(synced, monkeypatch):
+    async def scenario(_api, fs):
+        await fs.put("/d/a", b"theirs")
+        write({"local/a": "mine"})
+        monkeypatch.setattr(engine.Sync, "mark_reported", lambda _sync: None)
+        await fs.sync("local", "/d", both=True)
+        [conflicts] = Path("local").glob(".raftos-sync/*.conflicts")
+        assert conflicts.stat().st_mode & 0o777 == 0o666
 
     synced(scenario)
 

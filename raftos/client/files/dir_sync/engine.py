@@ -31,15 +31,16 @@ from raftos.client.files.dir_sync.place import (
     Site,
     recorded_tops,
     with_disks,
+    with_history,
 )
 from raftos.client.files.dir_sync.plan import Plan, Work
 from raftos.client.files.dir_sync.record import Record, is_unrecordable, locked
 from raftos.client.files.dir_sync.transfers import SyncDownload, SyncUpload
-from raftos.client.files.dir_sync.trash import Trash
+from raftos.client.files.dir_sync.trash import Trash, home_trash
 from raftos.client.files.dir_sync.trust import Cause, Doubt
 from raftos.client.files.dir_sync.types import ConflictCopy, Options, Skipped, Synced
 from raftos.client.files.excludes import SYNC_FOLDER
-from raftos.client.files.hash_cache import HashCache, cache_folder
+from raftos.client.files.hash_cache import HashCache
 from raftos.client.files.remote import RemoteFiles
 from raftos.client.files.salvage import may_lack_contents, resend
 from raftos.client.files.sender import Sender
@@ -68,7 +69,7 @@ async def synchronize(
 ) -> Synced:
     """Synchronize a local directory and a stored folder; implements `AsyncFiles.sync`."""
     # Without a record, each two-way sync would undo deletions and take edits for conflicts.
-    is_recorded = options.both or not is_unrecordable(options.local)
+    is_recorded = options.both or not is_unrecordable(options.local, options.remote.rstrip("/"))
     is_locked = is_recorded and not options.dry_run
     async with locked(options.local, core.timeout_s) if is_locked else nullcontext():
         sync = Sync(files, core, sender, options, progress, is_recorded=is_recorded)
@@ -240,6 +241,8 @@ class Sync:
         recorded = record.read(scope, self._listing)
         self._recorded = recorded or {}
         self._saved_place = record.place
+        if record.place is not None:
+            record.place = with_history(record.place, self._history, record.written_ms())
         self._conflicts = [
             each for each in record.read_conflicts() if os.path.lexists(options.local / each.copy)
         ]
@@ -248,6 +251,8 @@ class Sync:
             self._lost = Cause.HISTORY
         elif (recorded is None or options.both) and record.is_elsewhere():
             self._lost = Cause.COPY
+        elif recorded is None and not options.both and record.was_inside():  # A merge needs no record.
+            self._lost = Cause.RECORD
         return recorded is not None
 
     async def _locate(self, *, is_marked: bool) -> Place:
@@ -269,6 +274,7 @@ class Sync:
         options = self._options
         listing = self._listing
         trust.require_first_sync(listing, self._lost)
+        listing.skip_unencodable()
         if options.direction != "down":
             listing.skip_unstorable()
         if options.direction != "up":
@@ -465,7 +471,7 @@ class Sync:
 
     def _trash_folders(self) -> dict[str, Path]:
         """Return each disk's trash. A one-way sync adds none to its destination, which may be a web root."""
-        folders = {"": cache_folder() / "trash"}
+        folders = {"": home_trash()}
         for top in self._listing.disks:
             directory = self._listing.local_path(top)
             if is_marked(directory):

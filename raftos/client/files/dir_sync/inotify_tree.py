@@ -41,6 +41,8 @@ class InotifyTree:
         """The names of each watched directory. A bind mount gives it several."""
         self._watches: dict[str, int] = {}
         """The reverse of `_names`."""
+        self._incomplete: set[str] = set()
+        """The directories with a subdirectory that could not be watched, as without mode `x`."""
         try:
             self._inotify = INotify()
         except OSError as error:
@@ -75,10 +77,13 @@ class InotifyTree:
         if is_folder and mask & flags.MOVED_FROM:
             for each in [each for each in self._watches if f"{each}/".startswith(f"{name}/")]:
                 self._forget(each)
-        elif is_folder and (mask & _APPEARED or (mask & flags.ATTRIB and name not in self._watches)):
+        elif is_folder and (mask & _APPEARED or (mask & flags.ATTRIB and not self._is_complete(name))):
             self._add_tree(name)  # After ATTRIB, it may have become readable.
             return LocalEvent(name, is_modified=False)
         return LocalEvent(name, is_modified=bool(mask & _MODIFIED))
+
+    def _is_complete(self, name: str) -> bool:
+        return name in self._watches and name not in self._incomplete
 
     def _add_tree(self, top: str) -> None:
         """Watch each directory before listing it, so that no new one is missed."""
@@ -101,7 +106,10 @@ class InotifyTree:
                 ) from None
             if not name or error.errno not in _UNLISTABLE:
                 raise
+            if error.errno == errno.EACCES:
+                self._incomplete.add(name.rpartition("/")[0])
             return False
+        self._incomplete.discard(name)
         if self._watches.get(name, watch) != watch:
             self._forget(name)
         self._watches[name] = watch

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 import time
 from collections.abc import Collection, Container, Iterable
 from contextlib import suppress
@@ -157,6 +158,20 @@ class Listing:
             return None
 
         self.local.skip_all(problem)
+
+    def skip_unencodable(self) -> None:
+        """Skip the stored names that this locale cannot spell, because it does not list them either."""
+        encoding = sys.getfilesystemencoding()
+
+        def problem(name: str) -> str | None:
+            try:
+                name.encode(encoding)
+            except UnicodeEncodeError:
+                return f"the locale's encoding, {encoding}, cannot represent its name; use a UTF-8 locale"
+            return None
+
+        if encoding != "utf-8":
+            self.stored.skip_all(problem)
 
     def skip_unwritable(self, synced: Container[str]) -> None:
         """Skip the stored names that this host cannot create. Of similar names, a `synced` one stays."""

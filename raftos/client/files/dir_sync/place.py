@@ -19,6 +19,7 @@ from raftos.client.files.dir_sync import marker
 from raftos.client.files.excludes import SYNC_FOLDER
 from raftos.common.mounts import filesystem_type
 from raftos.common.portable import IS_LINUX
+from raftos.state.tally import EPOCH_MS, REVISIONS_PER_MS
 
 AT_FDCWD = -100
 STATX_BTIME = 0x800
@@ -150,6 +151,13 @@ def with_disks(former: Place, place: Place) -> Place:
         disks[""] = _GONE
     above = frozenset(each for each in former.mounts if root not in _path(each).parents)
     return msgspec.structs.replace(former, disks=disks, mounts=above)
+
+
+def with_history(former: Place, history: int | None, recorded_ms: float) -> Place:
+    """Give a place of 0.12.0 another history than the present one, if that began after it was recorded."""
+    if former.history is None and history and EPOCH_MS + history / REVISIONS_PER_MS > recorded_ms:
+        return msgspec.structs.replace(former, history=0)
+    return former
 
 
 def replaced_tops(former: Place, place: Place) -> set[str]:

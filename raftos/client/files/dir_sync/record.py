@@ -1,7 +1,7 @@
 """Stores what a sync last saw, for one directory, cluster and folder, and locks the directory.
 
 A record is an SQLite file, so that a watch reads and writes only the names that change. A damaged record
-counts as none. It also has the directory's place. A small file beside it has the conflict copies that no sync
+has no entries. It also has the directory's place. A small file beside it has the conflict copies that no sync
 has reported yet.
 
 A record starts in `RAFTOS_HOME`, and the first two-way sync moves it into the directory's marker. A
@@ -31,7 +31,7 @@ from raftos.client.files.excludes import SYNC_FOLDER
 from raftos.client.files.hash_cache import cache_file, make_cache_folder
 from raftos.client.files.tree_copy import parents_of
 from raftos.client.files.trees import is_within, lineage
-from raftos.common.durable import write_file, write_json
+from raftos.common.durable import write_file
 from raftos.common.portable import lock_file
 from raftos.errors import UNDECODABLE, Conflict, RaftosError
 
@@ -129,6 +129,14 @@ class Record:
             marker.read_id(self._directory),
         }
 
+    def was_inside(self) -> bool:
+        """Whether a two-way sync has kept the record in the directory, even if it is unusable now."""
+        return os.path.lexists(self._inside) or self._read_pointer() is not None
+
+    def written_ms(self) -> float:
+        """Return when the record, which exists, last changed."""
+        return self._file.stat().st_mtime * 1000
+
     def _read_pointer(self) -> str | None:
         with suppress(FileNotFoundError):
             return self._pointer.read_text("utf-8", "replace")
@@ -144,7 +152,7 @@ class Record:
                 raise Conflict(f"another sync of {str(self._directory)!r} has just run; run this one again")
             conflicts = self.read_conflicts()
             if conflicts:
-                write_json(self._inside.with_suffix(".conflicts"), conflicts)
+                marker.write_shared(self._inside.with_suffix(".conflicts"), msgspec.json.encode(conflicts))
             if self._file.exists() and not self._is_damaged:  # `read` has rolled back a killed write.
                 marker.write_shared(self._inside, self._file.read_bytes())
             self.forget_conflicts()
@@ -222,7 +230,7 @@ class Record:
     def write_conflicts(self, conflicts: Sequence[ConflictCopy]) -> None:
         """Replace the unreported conflict copies atomically and durably."""
         try:
-            write_json(self._conflicts_file, conflicts)
+            marker.write_shared(self._conflicts_file, msgspec.json.encode(conflicts))
         except OSError as error:
             raise _unusable(self._file, error.strerror) from error
 
@@ -311,12 +319,14 @@ def _short_hash(text: str) -> str:
     return sha256(os.fsencode(text)).hexdigest()[:16]
 
 
-def is_unrecordable(directory: Path) -> bool:
+def is_unrecordable(directory: Path, folder: str) -> bool:
     """Whether a directory has no record, and this user may not create one, as in a read-only container."""
     cache = cache_file(directory)
-    with suppress(OSError):
-        if any(cache.parent.glob(f"{cache.name}-*")):
-            return False
+    patterns = {cache.parent: f"{cache.name}-*", directory / SYNC_FOLDER: f"{_short_hash(folder)}-*.record"}
+    for parent, pattern in patterns.items():
+        with suppress(OSError):
+            if any(parent.glob(pattern)):
+                return False
     try:
         make_cache_folder()
     except OSError as error:

@@ -17,6 +17,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from raftos.client.files.dir_sync.disks import top_of
+from raftos.client.files.hash_cache import cache_folder
 from raftos.common.durable import sync_paths
 
 KEEP = timedelta(days=30)
@@ -31,6 +32,11 @@ BLOCK_BYTES = 4096
 """About what a small file takes on a disk."""
 _TIME = "%Y%m%dT%H%M%S.%f%z"
 _RUN = re.compile(r"(\d{8}T\d{6}\.\d{6}Z)(?:-(\d+))?")
+
+
+def home_trash() -> Path:
+    """Return the trash of the directories without a marker."""
+    return cache_folder() / "trash"
 
 
 class Trash:
@@ -101,7 +107,8 @@ class Trash:
                 paths.append(run.rename(f"{run}-{size_bytes}"))
             except OSError:
                 paths.append(run)
-        for folder in self._folders.values() if prunes else ():
+        # The directory may have used the one in `RAFTOS_HOME` before it got its own.
+        for folder in {*self._folders.values(), home_trash()} if prunes else ():
             with suppress(OSError):
                 _prune(folder)
         return tuple(map(str, paths))

@@ -34,6 +34,7 @@ class Cause(Enum):
 
     HISTORY = "the last sync was with another cluster, or this one has been restored or recovered"
     COPY = "the directory is not the one of the last sync"
+    RECORD = "the record of the last sync is missing or damaged"
     REPLACED = "the source has been replaced since the last sync"
     """The only cause after which a one-way sync still mirrors its source, which is often built again."""
 
