@@ -124,14 +124,50 @@ def test_locale_that_cannot_spell_a_name_deletes_nothing(synced, monkeypatch, op
     synced(scenario)
 
 
-def test_incomplete_copy_deletes_nothing(synced):
+@pytest.mark.parametrize("copy", [shutil.copy2, os.link])
+def test_incomplete_copy_deletes_nothing(synced, copy):
     async def scenario(_api, fs):
-        shutil.copytree("local", "copy", ignore=shutil.ignore_patterns("b"))
+        shutil.copytree("local", "copy", ignore=shutil.ignore_patterns("b"), copy_function=copy)
         with pytest.raises(InvalidInput, match="replaced"):
             await fs.sync("copy", "/d", both=True)
         await fs.sync("copy", "/d", both=True, exclude=["b"])
         await fs.sync("copy", "/d", both=True)
         assert read("copy") == FILES
+
+    synced(scenario)
+
+
+def test_hard_linked_copy_does_not_make_the_original_delete_its_new_files(synced):
+    """After `cp -al`, both directories have one record."""
+
+    async def scenario(_api, fs):
+        shutil.copytree("local", "copy", copy_function=os.link)
+        write({"copy/new": "new"})
+        await fs.sync("copy", "/d", both=True)
+        with pytest.raises(InvalidInput, match="replaced"):
+            await fs.sync("local", "/d", both=True)
+        assert await fs.cat("/d/new") == b"new"
+
+    synced(scenario)
+
+
+def test_second_copy_without_times_is_not_taken_for_the_first(synced):
+    """After `cp -r`, the id's ctime equals its mtime, as it always does on FAT."""
+
+    def copy_with_new_times(source, destination):
+        Path(destination).write_bytes(Path(source).read_bytes())
+
+    async def scenario(_api, fs):
+        shutil.copytree("local", "copy", copy_function=copy_with_new_times)
+        await fs.sync("copy", "/d", both=True)
+        Path("copy").rename("backup")
+        shutil.copytree(
+            "backup", "copy", ignore=shutil.ignore_patterns("b"), copy_function=copy_with_new_times
+        )
+        with pytest.raises(InvalidInput, match="replaced"):
+            await fs.sync("copy", "/d", both=True)
+        Path("backup/b").unlink()
+        assert (await fs.sync("backup", "/d", both=True)).deleted == 1
 
     synced(scenario)
 

@@ -27,6 +27,8 @@ _STATX = struct.Struct("=I76xqI164x")
 """`struct statx` of statx(2): the mask of the fields that are set, and the birth time."""
 _LASTING_FSID = frozenset({"btrfs", "ext2", "ext3", "ext4"})
 """These derive `f_fsid` from their UUID, and btrfs also from the subvolume. Others use the device number."""
+DAY_S = 86_400
+"""FAT stores local times, so another time zone moves them by less than this."""
 _GONE = "gone"
 """Equals no disk's id."""
 
@@ -101,9 +103,10 @@ class Site:
             return _unmarked_id(directory)
         file = directory / SYNC_FOLDER / marker.ID_FILE
         status = file.stat()
-        if status.st_ctime_ns == status.st_mtime_ns:  # As on FAT, where a copy has the same times.
+        if abs(status.st_ctime - marker.ID_MTIME_S) < DAY_S:  # As on FAT, where a copy has the same times.
             return f"{random_id} {os.fsencode(directory.relative_to(self._mount_of(directory))).hex()}"
-        return f"{random_id} {birth_time(file) or status.st_ctime_ns}"
+        # A copy made of hard links has the same file, but in another directory.
+        return f"{random_id} {birth_time(file) or status.st_ctime_ns} {birth_time(file.parent)}"
 
     def _generation_file(self, top: str) -> Path:
         return self._root / top[1:] / SYNC_FOLDER / f"{self._record_name}.generation"
