@@ -118,6 +118,6 @@ def test_s3_keys_are_printed_without_a_home_directory(cluster, tmp_path, monkeyp
     monkeypatch.setenv("RAFTOS_HOME", str(tmp_path / "new" / "home"))
     monkeypatch.setenv("RAFTOS_ENDPOINTS", context.endpoints[0])
     monkeypatch.setenv("RAFTOS_TOKEN", context.token)
-    result = CliRunner().invoke(root, ["token", "create", "--role", "user", "--s3", "-o", "json"])
+    result = CliRunner().invoke(root, ["token", "create", "--role", "admin", "--s3", "-o", "json"])
     assert result.exit_code == 0, result.output
     assert "BEGIN CERTIFICATE" in Path(json.loads(result.stdout)["AWS_CA_BUNDLE"]).read_text()

@@ -12,7 +12,8 @@ def revoke_everything(cluster, endpoint, name):
     """Run each command that revokes, for a new user and token of this name. Yield it with its stderr."""
     with cluster.client() as admin:
         admin.access.set_policy(name, write=["kv:a/", "kv:b/"])
-        admin.access.put_user(name, "user", password=PASSWORD, policies=["unrestricted"])
+        admin.access.put_user(name, "user", password=PASSWORD)
+        admin.teams.create(f"{name}-team", owners=[name])
         login = admin.access.login(name, PASSWORD).token
         admin.access.login(name, PASSWORD)
         token = admin.access.create_token("user", policies=["unrestricted"], name=f"{name}-program").id
@@ -26,6 +27,7 @@ def revoke_everything(cluster, endpoint, name):
         f"policy update {name} --remove kv:a/": None,
         f"policy set {name} --read kv:b/": None,
         f"policy detach {name} user:{name}": None,
+        f"team remove {name}-team {name}": None,
         "policy default personal": None,
         "policy default unrestricted": None,
         "secret scope named": None,
