@@ -33,10 +33,7 @@ export function Users({ rest: [chosen] }) {
     Role: (each) => (each.is_disabled ? `${each.role} (disabled)` : each.role),
     Password: (each) => (each.has_password ? "yes" : "no"),
     Policies: ({ name, role }) =>
-      policiesText(
-        role,
-        hasDefault(name) ? defaultOf(name) : attachedIn(policies, name).join(", "),
-      ),
+      policiesText(role, hasDefault(name) ? defaultOf(name) : attachedIn(policies, name).join(", ")),
     Action: ({ name }) => html`<${Remove} action=${action} name=${name} remove=${remove(name)}
       question=${`Remove ${name}? This ends the user's logins and cancels the user's tasks.`} />`,
   };
