@@ -98,7 +98,7 @@ def test_second_user_gets_the_default_role(tab):
 
 def test_failed_token_shows_no_earlier_value(tab):
     visit(tab, "tokens")
-    send(tab, "Create", name="good")
+    send(tab, "Create", name="good", policies="monitor")
     expect(tab.get_by_label("The new token")).to_be_visible()
     send(tab, "Create", name="bad", policies="absent")
     expect(tab.get_by_role("status")).to_contain_text("no policy")
