@@ -8,13 +8,14 @@ import sys
 from pathlib import Path
 
 if sys.platform == "linux":
-    import fcntl
 
     def is_open_for_writing(file: Path) -> bool:
         """Return False also if the system cannot tell, as for another user's file. Blocks.
 
         Linux grants a read lease only on a file without a writer. NFS and SMB deny it for other reasons too.
         """
+        import fcntl  # Windows lacks it, so no module of the SDK imports it at its top.
+
         try:
             descriptor = os.open(file, os.O_RDONLY | os.O_NONBLOCK)
         except BlockingIOError:  # Another program has a write lease.

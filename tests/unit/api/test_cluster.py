@@ -24,6 +24,7 @@ def test_member_joins_is_promoted_and_is_removed(tmp_path: Path) -> None:
         joined = await api.post("/v1/cluster/join", {**N4, "role": "learner"})
         assert joined.status == 200
         listed = (await api.get("/v1/cluster/members")).json
+        assert listed.pop("history") == 0
         assert joined.json == {**listed, "secret": SECRET.hex(), "encrypted": False}
         assert [(each["name"], each["role"]) for each in listed["items"]][-1] == ("n4", "learner")
         promoted = await api.post("/v1/cluster/promote", {"target": "n4"})

@@ -9,6 +9,8 @@ import asyncio, psutil, raftos.common.portable  # These choose their modules by 
 sys.modules.update(dict.fromkeys(("fcntl", "termios", "pwd", "grp", "resource")))
 import raftos.client
 for module in pkgutil.walk_packages(raftos.client.__path__, "raftos.client."):
+    if module.name.endswith(".inotify_tree"):  # Only Linux loads it.
+        continue
     try:
         importlib.import_module(module.name)
     except ModuleNotFoundError as error:  # An optional library may be missing.

@@ -120,7 +120,7 @@ def test_pause_and_revocation_stop_runs(world):
 
 def test_events_are_coalesced_and_limited_to_the_owners_grants(world):
     world.ok(access.SetPolicy("own", write=("kv:in/ann", "kv:out", "tasks", "trigger:job")))
-    world.ok(access.AttachPolicy("own", "user:ann"))
+    world.ok(access.PutUser("ann", "user", policies=("own",)))
     world.ok(kv.Put("in/ann0", b""))
     world.add(event="kv", prefix="in/", origin=ANN)
     world.ok(kv.Put("in/bob", b""))
