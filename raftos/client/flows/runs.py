@@ -217,7 +217,8 @@ class OwnedRuns:
     async def submissions_of(self, run: str, step: str) -> Sequence[str]:
         """Return the tasks or the array that have a step's output. Raises NotFound."""
         reader = await self._open(run)
-        if (found := next((each for each in reader.record.steps if each.name == step), None)) is None:
+        found = next((each for each in reader.record.steps if each.name == step), None)
+        if found is None:
             raise NotFound(f"run {run} has no step {step!r}; `raftos flow show {run}` lists its steps")
         return await reader.tasks_of(found) if found.reused else [*filter(None, [found.task])]
 

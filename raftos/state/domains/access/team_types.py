@@ -92,7 +92,7 @@ def team_job_grants(team: str) -> tuple[str, ...]:
 class CreateTeam(Command, frozen=True, tag="access.create_team"):
     """Create a team.
 
-    Rejected with `conflict` if its name is taken or has data, or while somebody still has the former default
+    Rejected with `conflict` if its name is taken or has data, or while a principal has the former default
     policy; with `not_found` for an unknown owner, and with `limit_reached`.
     """
 
