@@ -176,6 +176,7 @@ def test_file_that_keeps_growing_is_sent(tmp_path, monkeypatch):
 
 def test_download_replaces_a_file_once_it_is_closed(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(watch, "BUSY_S", 0.3)
+    os.utime("ann/a", (0, 0))  # The first run leaves out a file that was written a moment ago.
 
     async def scenario(_api, client):
         await client.files.sync("ann", "/d")
