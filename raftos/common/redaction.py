@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-_FIELDS = {"token", "jwt", "secret", "secret_key", "password"}
+_FIELDS = {"token", "jwt", "secret", "secret_key", "password", "alarm_webhook", "heartbeat_url"}
 _CREDENTIAL = re.compile(r"raftos_\w{32,}|eyJ[\w.-]{20,}|[0-9a-f]{64}|[^/]+(?=@)")
 
 

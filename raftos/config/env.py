@@ -13,7 +13,16 @@ from typing import Any, TypeVar, get_origin
 
 import msgspec
 
-from raftos.config import AgentConfig, Config, check_range, is_host, split_address, validate
+from raftos.config import (
+    RECEIVERS,
+    AgentConfig,
+    Config,
+    check_range,
+    check_receiver,
+    is_host,
+    split_address,
+    validate,
+)
 from raftos.errors import StartupError
 
 IDENTITY = frozenset({"cluster_id", "member_id", "voters", "joined", "tls"})
@@ -27,6 +36,9 @@ MAX_TEXT_BYTES = 256
 
 _ENROLLED = frozenset({"endpoints", "token", "authority"})
 """An agent saves these when it enrolls. Their variables configure the client that enrolls it."""
+
+_CONFIDENTIAL = frozenset({"task_env", *RECEIVERS})
+"""Errors do not quote these. `task_env` may hold a proxy's password."""
 
 _TYPES = {
     field.name: field.type
@@ -55,7 +67,7 @@ def read_overrides(environment: Mapping[str, str] = os.environ) -> dict[str, Any
                 found[setting] = _parse(text, kind)
                 _check(setting, found[setting])
             except (ValueError, msgspec.MsgspecError, StartupError) as error:
-                shown = "" if setting == "task_env" else f"={text[:100]!r}"  # It may hold a proxy's password.
+                shown = "" if setting in _CONFIDENTIAL else f"={text[:100]!r}"
                 raise StartupError(f"{variable_of(setting)}{shown} is invalid: {error}") from error
     return found
 
@@ -113,6 +125,8 @@ def _check(setting: str, value: Any) -> None:
         check_range(setting, value)
     elif isinstance(value, dict):
         _check_entries(value)
+    elif setting in RECEIVERS:
+        check_receiver(setting, value)
     elif setting == "task_address":
         if not is_host(value):
             split_address(value)  # Releases accepted only host:port.
