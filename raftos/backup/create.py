@@ -9,10 +9,12 @@ from __future__ import annotations
 import os
 import time
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager, suppress
 from typing import BinaryIO, NamedTuple, Protocol
+
+from msgspec.structs import replace
 
 from raftos.backup.catalog import Catalog, open_catalog
 from raftos.backup.index import ChunkIndex, open_index
@@ -58,7 +60,12 @@ class _Batch(NamedTuple):
 
 
 def create(
-    repository: Repository, source: Source, progress: Progress, *, encrypted_at_rest: bool = False
+    repository: Repository,
+    source: Source,
+    progress: Progress,
+    *,
+    encrypted_at_rest: bool = False,
+    volumes: Sequence[str] = (),
 ) -> Backup:
     """Add a backup to a locked repository. After an interruption the next one reuses the packs written."""
 
@@ -80,6 +87,7 @@ def create(
                 f"{min(gone)} was deleted from {repository.target} during the backup, perhaps by another "
                 "program; no backup was added, so repeat it"
             )
+        manifest = replace(manifest, backup=replace(manifest.backup, omitted_volumes=list(volumes)))
         repository.write_manifest(manifest)
         finish_repair(repository, index, repairing)
         return warned(manifest).backup

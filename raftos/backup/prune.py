@@ -1,13 +1,14 @@
 """Deletes the backups that no rule keeps and no reader uses, then frees the chunks that no backup needs.
 
-Only a complete and intact backup counts for a rule. Each cluster counts separately: backups of a reinstalled,
-empty cluster must not displace the real ones.
+Only a complete and intact backup counts for a rule. The rules apply only to the chosen clusters. The
+backups of any other all stay, with every chunk that they need, whichever cluster stored it.
 """
 
 from __future__ import annotations
 
 import logging
 from collections import defaultdict
+from collections.abc import Collection
 
 from raftos.backup.catalog import catalog_of
 from raftos.backup.damage import REMEDY
@@ -17,6 +18,7 @@ from raftos.backup.repack import repack, sparse_packs
 from raftos.backup.repository import Manifest, Repository
 from raftos.backup.results import DamagedBackup, Progress, Pruned
 from raftos.backup.retention import Retention, Selection
+from raftos.backup.sharing import taking_turns
 from raftos.backup.verify import need_chunks, record_losses
 from raftos.common.textinput import WARNINGS
 from raftos.errors import NotFound
@@ -27,28 +29,34 @@ def prune(
     retention: Retention,
     progress: Progress,
     *,
-    across_clusters: bool,
+    cluster_ids: Collection[str],
     dry_run: bool,
     check: bool = True,
 ) -> Pruned:
-    """With `check`, the backups that remain are read whole before any is deleted.
+    """Apply the rules to the backups of `cluster_ids`, counted together.
+
+    With `check`, the backups that remain are read whole before any is deleted.
 
     Raises DamagedBackup at the end for new damage, or a damaged newest backup. Other damage only warns,
     because a scheduler that retries would add backups until they displace the older ones.
     """
     retention.validate()
-    with repository.target.lock():
+    is_shared = len(repository.cluster_ids()) > 1
+    with taking_turns(repository.target, is_shared=is_shared, on_wait=lambda: progress(0, 0)):
         known = repository.damage.recorded()
         if not (manifests := repository.manifests()):  # The packs may be the only copy of the contents.
             raise NotFound(f"there are no backups in {repository.target}; nothing was pruned")
-        by_cluster: defaultdict[str, list[Manifest]] = defaultdict(list)
+        chosen = [each for each in manifests if each.backup.cluster_id in cluster_ids]
+        others: defaultdict[str, list[Manifest]] = defaultdict(list)
         for each in manifests:
-            by_cluster["" if across_clusters else each.backup.cluster_id].append(each)
+            if each.backup.cluster_id not in cluster_ids:
+                others[each.backup.cluster_id].append(each)
         with open_index(repository) as index:
             index.verify_suspects(progress)
             plan = _Plan(repository, index, known, progress, check=check)
-            for group in by_cluster.values():
-                plan.select(group, Selection(retention))
+            plan.select(chosen, Selection(retention))
+            for group in others.values():
+                plan.select(group, Selection(Retention(last=len(group))))
             plan.spare_readers()
             repository.confirm(manifests)
             if not dry_run:
@@ -56,8 +64,9 @@ def prune(
             freed_bytes = _free_packs(repository, index, progress, dry_run=dry_run)
     ids = [each.backup.id for each in manifests]
     removed = [each for each in ids if each in plan.doomed]
+    newest = (chosen or manifests)[-1]
     for name, problem in repository.damage.seen.items():
-        if name not in known or name == manifests[-1].name:
+        if name not in known or name == newest.name:
             done = f"{'would delete' if dry_run else 'deleted'} {len(removed)} of {len(ids)} backups"
             raise DamagedBackup(f"{problem}; {done}, counting only intact ones. {REMEDY}")
     return Pruned(removed, [each for each in ids if each not in plan.doomed], freed_bytes)

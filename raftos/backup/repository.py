@@ -28,6 +28,7 @@ from raftos.backup.cipher import Cipher, WrappedKey, new_key, unwrap
 from raftos.backup.damage import Damage
 from raftos.backup.leases import LOCK, reading
 from raftos.backup.results import SUSPECT, Backup, DamagedBackup, TargetError
+from raftos.backup.sharing import Writer, named_cluster, taking_turns
 from raftos.backup.target import BACKUPS, CONFIG, PACKS, DirectoryTarget, Target
 from raftos.chunks.content import NAME_BYTES, Content, Damaged, name_of, packed, verified
 from raftos.common.textinput import WARNINGS
@@ -183,12 +184,9 @@ class Repository:
 
     def newest_of(self, cluster: str) -> Manifest:
         """The newest complete backup of the one cluster whose id starts with this. Raises NotFound."""
-        manifests = [
-            each for each in self._candidates() if cluster and each.backup.cluster_id.startswith(cluster)
-        ]
-        if (count := len({each.backup.cluster_id for each in manifests})) != 1:
-            raise NotFound(f"{cluster!r} matches {count} clusters in {self.target}; see `raftos backup ls`")
-        return self._newest_complete(manifests)
+        manifests = self._candidates()
+        cluster_id = named_cluster(self.target, {each.backup.cluster_id for each in manifests}, cluster)
+        return self._newest_complete([each for each in manifests if each.backup.cluster_id == cluster_id])
 
     def _newest_complete(self, manifests: list[Manifest]) -> Manifest:
         complete = [each for each in manifests if each.backup.complete]
@@ -331,21 +329,38 @@ class Repository:
 
 @contextmanager
 def open_for_backup(
-    target: Target, passphrase: str | None, on_new: Callable[[], None]
+    target: Target,
+    passphrase: str | None,
+    writer: Writer,
+    on_new: Callable[[], None],
+    on_wait: Callable[[], None],
 ) -> Iterator[Repository]:
-    """Lock the repository in a target. An empty target gets one, unless `on_new` raises."""
+    """Lock the repository in a target. An empty target gets one, unless `on_new` raises.
+
+    `on_wait` is called while another writer has a shared target. Raises Conflict.
+    """
     if passphrase == "":
         raise InvalidInput("the passphrase is empty")
     entries = target.entries() - {LOCK}
     if entries and CONFIG not in entries:
         raise InvalidInput(f"{target} is not empty and has no {CONFIG}; choose an empty directory or prefix")
-    if not entries:
+    repository = None
+    cluster_ids = set[str]()
+    if entries:
+        repository = Repository(target, passphrase)
+        cluster_ids = repository.cluster_ids()
+        writer.require_admitted(target, cluster_ids)
+    else:
         on_new()
-    with target.lock():
+    is_shared = writer.may_share or bool(cluster_ids - {writer.cluster_id})
+    with taking_turns(target, is_shared=is_shared, on_wait=on_wait):
         if not entries and CONFIG not in target.entries():
             config = _Config(FORMAT, None if passphrase is None else new_key(passphrase))
             target.write(CONFIG, msgspec.json.encode(config))
-        yield Repository(target, passphrase)
+        repository = repository or Repository(target, passphrase)
+        # Another cluster may have made the first backup since the check above.
+        writer.require_admitted(target, repository.cluster_ids())
+        yield repository
 
 
 def _unlock(target: Target, wrapped: WrappedKey | None, passphrase: str | None) -> Cipher:

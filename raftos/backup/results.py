@@ -46,6 +46,7 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     It is not `complete` if no member had some contents; `missing` names up to 1,000 affected file versions.
     Without `has_store_key`, its `secrets` are locked after a restore under another cluster secret.
     It is `suspect` if the members had different states, and it is unknown whether this one is right.
+    No backup holds the contents of volumes: `omitted_volumes` names those that the cluster had.
     `encrypted` describes the target. `encrypted_at_rest` means that a member's disk was encrypted; a backup
     from before 0.12.0 does not record that.
     """
@@ -65,6 +66,7 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     has_store_key: bool = False
     suspect: bool = False
     encrypted_at_rest: bool = False
+    omitted_volumes: list[str] = []
 
 
 class Verification(msgspec.Struct, frozen=True):

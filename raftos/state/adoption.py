@@ -10,6 +10,7 @@ from pathlib import Path
 from raftos.errors import StartupError
 from raftos.levels import FIRST_LEVEL, OLDEST_FORMAT, RESTORED_EVENTS_SINCE
 from raftos.state import migrations
+from raftos.state.domains.cluster.backups import record_origin
 from raftos.state.domains.table import DOMAINS
 from raftos.state.recovery import RESTORED
 from raftos.state.restorability import BASE_SCHEMA
@@ -32,7 +33,7 @@ def adopt(path: Path, cluster_id: str, *, paused: bool = False) -> None:
             # Use a rollback journal, so that the state is a single file with no WAL to move along with it.
             db.execute("PRAGMA journal_mode = DELETE")
             db.execute("PRAGMA synchronous = FULL")
-            [(found,)] = db.execute("SELECT format FROM machine")
+            [(found, origin)] = db.execute("SELECT format, cluster_id FROM machine")
             upgrade = migrations.FROM_FIRST_RELEASE if found == OLDEST_FORMAT else ""
             db.executescript(f"BEGIN IMMEDIATE; {upgrade} {BASE_SCHEMA}")
             level = max(enabled_level(db), RESTORED_EVENTS_SINCE)
@@ -44,6 +45,8 @@ def adopt(path: Path, cluster_id: str, *, paused: bool = False) -> None:
             for domain in DOMAINS:
                 if domain.on_adopt and domain.since <= level:
                     domain.on_adopt(db)
+            if origin != cluster_id:
+                record_origin(db, origin)
             db.execute("DELETE FROM members")
             db.execute("UPDATE machine SET cluster_id = ?", (cluster_id,))
             db.execute("COMMIT")

@@ -65,6 +65,10 @@ def repository_in(work):
     return Repository(open_target(work / "target"), None)
 
 
+def keep_newest(repository):
+    prune(repository, Retention(1), no_progress, cluster_ids=repository.cluster_ids(), dry_run=False)
+
+
 def restore_keys(snapshot, work):
     """Restore a member, apply its first entry, and read every table."""
     config = configured(work)
@@ -191,7 +195,7 @@ def test_backup_of_a_damaged_state_verifies_only_if_it_restores(original, tmp_pa
         else:
             reported += 1
             with pytest.raises(RaftosError):
-                prune(repository_in(work), Retention(1), no_progress, across_clusters=False, dry_run=False)
+                keep_newest(repository_in(work))
             assert len(repository_in(work).ids()) == 2
     assert reported
 
@@ -214,7 +218,7 @@ def test_prune_keeps_the_good_backup_when_the_newer_one_lacks_its_state(original
     _, pack = add_backup(work, (original / "snapshot").read_bytes())
     pack.write_bytes(pack.read_bytes()[:-8] + bytes(8))
     with pytest.raises(DamagedBackup):
-        prune(repository_in(work), Retention(1), no_progress, across_clusters=False, dry_run=False)
+        keep_newest(repository_in(work))
     assert len(repository_in(work).ids()) == 2
 
 

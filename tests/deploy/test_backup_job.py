@@ -4,6 +4,7 @@ import os
 import shutil
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -17,6 +18,7 @@ from tests.unit.backup.stored_backups import flip, place_of
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]
 ENABLED = "backup.enabled=true,backup.existingClaim=claim"
 HOUR_MS = 3_600_000
+ROUNDS = 10
 
 
 def commands(*values):
@@ -117,3 +119,52 @@ def test_flipped_bit_is_reported_and_the_next_backup_restores_whole(tmp_path, mo
             assert done.returncode == 0, done.stderr
             with Client() as restored:
                 assert restored.files.cat("/file") == content
+
+
+def run_schedule(cluster, job, mount):
+    """Run a backup's pod, which stops at its first failed container, and return its exit code."""
+    for spec in job:
+        if code := run_container(cluster, spec, mount):
+            return code
+    return 0
+
+
+@pytest.mark.timeout(600)
+def test_two_schedules_with_one_target_lose_no_backup(member, tmp_path, capfd):
+    """Staging has a copy of production's values, but keeps only one backup."""
+    target = tmp_path / "raftos"
+    keeping_all = commands("backup.keep=100")
+    copied = commands("backup.keep=1")
+    with (
+        running_cluster(tmp_path / "staging", 1) as staging,
+        member.client() as production,
+        ThreadPoolExecutor() as threads,
+    ):
+        staging.start()
+
+        def run_round(number, staging_job):
+            production.files.put("/round", f"production {number}".encode())
+            with staging.client() as client:
+                client.files.put("/round", f"staging {number}".encode())
+            other = threads.submit(run_schedule, staging, staging_job, tmp_path)
+            return [run_schedule(member, keeping_all, tmp_path), other.result()]
+
+        for _ in range(2):
+            assert run_schedule(member, keeping_all, tmp_path) == 0
+        assert run_round("refused", copied) == [0, 4]
+        assert "backup.sharedTarget" in capfd.readouterr().err
+        assert run_container(staging, copied[1], tmp_path) == 4
+
+        declared = commands("backup.keep=1,backup.sharedTarget=true")
+        assert run_schedule(staging, declared, tmp_path) == 0
+        for number in range(ROUNDS):
+            assert run_round(number, copied) == [0, 0]
+
+        backups = production.backup.list(target)
+        assert production.backup.verify(target).restorable == [each.id for each in backups]
+        contents = []
+        for each in backups[2:]:
+            production.backup.get(target, "/round", tmp_path / each.id, each.id)
+            contents.append((tmp_path / each.id).read_text())
+    expected = [f"production {number}" for number in ("refused", *range(ROUNDS))]
+    assert sorted(contents) == sorted([*expected, f"staging {ROUNDS - 1}"])

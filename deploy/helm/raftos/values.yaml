@@ -237,6 +237,8 @@ backup:
   target: ""
   # The name of a PersistentVolumeClaim.
   existingClaim: ""
+  # Add to a target that has only other clusters' backups, as after a reinstall. Only the first backup needs it.
+  sharedTarget: false
   # Allow a new target without a passphrase, although the members are encrypted.
   plaintext: false
   # Raise BACKUP_OVERDUE if no backup completes for this long, such as 36h; 0 for never.

@@ -36,6 +36,7 @@ spec:
             - name: create
               image: raftos:0.13.0
               command: [tini, --, python3, /opt/backup/backup.py]
+              # Append --shared-target if the target has only another cluster's backups, as after a reinstall.
               args: [create, "$(BACKUP_TARGET)"]
               envFrom:
                 - configMapRef: {name: raftos-backup}

@@ -7,6 +7,7 @@ resources:
 configMapGenerator:
   - name: raftos-backup
     literals:
+      # Give each cluster its own.
       - BACKUP_TARGET=s3://backups/main
       - RAFTOS_ENDPOINTS=https://raftos:4001
       - RAFTOS_SECRET_FILE=/etc/raftos/secret

@@ -11,12 +11,13 @@ from typing import Any, BinaryIO, TypeVar
 from raftos.backup.results import DamagedBackup, Progress
 from raftos.chunks.content import Content
 from raftos.client.backup.chunk_reader import ChunkReader
+from raftos.client.cluster_status import fetch_status
 from raftos.client.core import Core
 from raftos.client.files.bundler import Chunk
 from raftos.client.files.sender import Sender
 from raftos.client.snapshot import SnapshotSource
 from raftos.common.progress import OnPhase, Phase, ignore_phase
-from raftos.errors import Unavailable
+from raftos.errors import RaftosError, Unavailable
 from raftos.rpc.chunks import LACKING, FindLacking
 from raftos.rpc.secrets import EXPORT, ExportKeys, StoreKeys
 from raftos.state.domains.files import MAX_CHUNKS, Needed, NeededChunks
@@ -69,6 +70,13 @@ class BackupWorker:
         if self._is_stopped:
             raise CancelledError
         self._on_phase(phase)
+
+    def cluster_id(self, timeout_s: float | None) -> str | None:
+        """Return the cluster's id, or None if no member reports it. It needs no quorum."""
+        try:
+            return self._start(asyncio.wait_for(fetch_status(self._core), timeout_s)).result().cluster_id
+        except (RaftosError, TimeoutError):
+            return None
 
     def save_snapshot(self, file: BinaryIO) -> None:
         """Download a snapshot into `file`, and look up where the chunks are."""

@@ -66,6 +66,10 @@ def opened(target):
     return Repository(DirectoryTarget(target), None)
 
 
+def keep_newest(repository):
+    prune(repository, Retention(1), no_progress, cluster_ids=repository.cluster_ids(), dry_run=False)
+
+
 def size_of(target):
     return sum(each.stat().st_size for each in target.glob("packs/*"))
 
@@ -131,7 +135,7 @@ def test_interrupted_prune_loses_nothing_and_can_be_repeated(
         with monkeypatch.context() as patch, suppress(Killed):
             for name in calls:
                 patch.setattr(DirectoryTarget, name, failing(getattr(DirectoryTarget, name), steps, step))
-            prune(opened(copy), Retention(1), no_progress, across_clusters=False, dry_run=False)
+            keep_newest(opened(copy))
         assert_restorable(client, copy, tmp_path / f"{step}-interrupted")
         client.backup.prune(copy, keep=1)
         assert size_of(copy) < OUTPUT_BYTES
@@ -146,9 +150,7 @@ def test_readers_follow_a_prune_that_moves_their_chunks(target):
         def lacking(self, names):
             with lock:
                 if not pruned:
-                    pruned.append(
-                        prune(opened(target), Retention(1), no_progress, across_clusters=False, dry_run=False)
-                    )
+                    pruned.append(keep_newest(opened(target)))
             return dict.fromkeys(names, 0)
 
         def store(self, chunks):

@@ -7,7 +7,7 @@ import pytest
 
 from raftos.backup.results import DamagedBackup
 from raftos.client import Client
-from raftos.errors import Compacted, InvalidInput
+from raftos.errors import Compacted, Conflict, InvalidInput
 from tests.cluster.backup.places import other_home
 from tests.cluster.harness.growing import Growing
 from tests.cluster.services.instances import QUICK, WEB, settle
@@ -141,3 +141,21 @@ def test_prune_reads_the_newer_backup_before_deleting_the_older(cluster, tmp_pat
         with pytest.raises(DamagedBackup):
             client.backup.prune(target, keep=1)
         assert client.backup.verify(target).restorable == [good.id]
+
+
+@one_member
+def test_restored_cluster_continues_only_the_target_of_its_origin(cluster, tmp_path, monkeypatch):
+    target = tmp_path / "target"
+    with cluster.client() as client:
+        originals = [client.backup.create(target) for _ in range(2)]
+    with other_home(cluster, tmp_path / "copy", monkeypatch) as run:
+        ok(run("backup", "restore", target, "--nodes=1", "--detach"))
+        assert run("backup", "prune", target, "--keep=1").returncode == 4
+        ok(run("backup", "create", tmp_path / "own", "--new-target"))
+        with cluster.client() as client, pytest.raises(Conflict, match="--shared-target"):
+            client.backup.create(tmp_path / "own")
+        with Client() as client:
+            assert client.backup.status().restored_from == originals[0].cluster_id
+            first, second = (client.backup.create(target) for _ in range(2))
+            assert client.backup.prune(target, keep=1).removed == [first.id]
+            assert client.backup.list(target) == [*originals, second]

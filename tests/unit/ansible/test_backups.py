@@ -127,7 +127,27 @@ def test_refusal_of_plaintext_names_the_key(monkeypatch):
         return subprocess.CompletedProcess(arguments, 0, "--new-target", "")
 
     monkeypatch.setattr(backups, "call", call)
-    assert backups.back_up(S3, {}, is_new=True, is_plaintext=True) == {"warnings": []}
+    assert backups.back_up(S3, {}, is_new=True, is_shared=False, is_plaintext=True) == {"warnings": []}
     with pytest.raises(Failure, match="`plaintext: true`") as raised:
-        backups.back_up(S3, {}, is_new=True, is_plaintext=False)
+        backups.back_up(S3, {}, is_new=True, is_shared=False, is_plaintext=False)
     assert "raftos_new_target" not in str(raised.value)
+
+
+def test_only_a_request_adds_to_the_target_of_another_cluster():
+    assert not stages_of("backup db2")["back_up"]["db2"]["is_shared"]
+    requested = stages_of("timer db2; backup db2; request shared_target")
+    assert requested["back_up"]["db2"]["is_shared"]
+    assert not requested["back_up"]["db2"]["is_new"]
+    assert "--shared-target" not in requested["install_timer"]["db2"]["files"][BACKUP_SERVICE_FILE]
+
+
+def test_refusal_of_a_foreign_target_names_the_variable(monkeypatch):
+    def call(*arguments, **_):
+        if "--shared-target" not in arguments:
+            raise Failure("exited 4: give --shared-target")
+        return subprocess.CompletedProcess(arguments, 0, "", "")
+
+    monkeypatch.setattr(backups, "call", call)
+    assert backups.back_up(S3, {}, is_new=True, is_shared=True, is_plaintext=False) == {"warnings": []}
+    with pytest.raises(Failure, match="raftos_shared_target=true"):
+        backups.back_up(S3, {}, is_new=True, is_shared=False, is_plaintext=False)

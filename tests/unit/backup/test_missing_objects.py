@@ -7,6 +7,7 @@ from raftos.backup.prune import prune
 from raftos.backup.repository import Repository, open_for_backup
 from raftos.backup.results import MAX_PATHS, DamagedBackup, TargetError
 from raftos.backup.retention import Retention
+from raftos.backup.sharing import Writer
 from raftos.backup.target import BACKUPS, CONFIG, DirectoryTarget
 from tests.unit.backup.stored_backups import FILES, flip, forget, place_of
 from tests.unit.backup.stored_backups import first as first
@@ -42,7 +43,11 @@ def test_prune_that_missed_a_manifest_deletes_nothing(client, target, first, mon
     client.files.put("/new", b"only in the newest backup")
     name = f"{BACKUPS}/{client.backup.create(target).id}"
     before = objects_in(target)
-    hide_once(monkeypatch, target / name, method, lambda given, *_: given in {BACKUPS, name})
+
+    def is_read_under_the_lock(given, *_):
+        return given in {BACKUPS, name} and any(target.glob("lock.*"))
+
+    hide_once(monkeypatch, target / name, method, is_read_under_the_lock)
     with pytest.raises(TargetError, match=name):
         client.backup.prune(target, keep=1)
     assert objects_in(target) == before
@@ -57,7 +62,9 @@ def test_backup_that_is_deleted_during_a_prune_displaces_no_other(client, target
     newest = target / BACKUPS / client.backup.create(target).id
     repository = Repository(DirectoryTarget(target), None)
     with pytest.raises(TargetError, match=newest.name):
-        prune(repository, Retention(last=1), delete_newest, across_clusters=False, dry_run=False)
+        prune(
+            repository, Retention(last=1), delete_newest, cluster_ids=repository.cluster_ids(), dry_run=False
+        )
     assert client.backup.verify(target).restorable == [first.id]
 
 
@@ -127,7 +134,13 @@ def test_repair_keeps_an_unreadable_pack_that_a_very_incomplete_backup_may_need(
 
 def test_backup_does_not_replace_a_key_that_it_missed(target, monkeypatch):
     def stored_key():
-        with open_for_backup(DirectoryTarget(target), "passphrase", lambda: None):
+        with open_for_backup(
+            DirectoryTarget(target),
+            "passphrase",
+            Writer("c1", None, may_share=False),
+            lambda: None,
+            lambda: None,
+        ):
             return (target / CONFIG).read_bytes()
 
     before = stored_key()

@@ -58,11 +58,13 @@ def test_only_a_restore_needs_to_know_the_format(client, monkeypatch, tmp_path):
     renames = "".join(f"ALTER TABLE {table} RENAME TO new_{table};" for table in TABLES.split())
     renames += "UPDATE machine SET format = format + 1"
     rewrite_snapshots(monkeypatch, renames)
-    first, second = (client.backup.create(target := tmp_path / "backup") for _ in range(2))
+    target = tmp_path / "backup"
+    # The state of this harness has no cluster id, so its backups count as foreign.
+    first, second = (client.backup.create(target, shared_target=True) for _ in range(2))
     assert first.complete is True
     assert first.files == 2
     assert first.secrets == 1
-    assert client.backup.prune(target, keep=1).kept == [second.id]
+    assert client.backup.prune(target, keep=1, across_clusters=True).kept == [second.id]
     assert client.backup.verify(target).problems == []
     with pytest.raises(InvalidInput, match="newer"):
         client.backup.export_state(target, tmp_path / "state")

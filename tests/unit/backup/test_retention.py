@@ -39,7 +39,7 @@ def test_clusters_count_and_are_chosen_separately(client, target):
     for cluster in ("a", "b", ""):
         with pytest.raises(NotFound):
             repository.newest_of(cluster)
-    assert client.backup.prune(target, keep_monthly=1).kept == ids[1:]
+    assert client.backup.prune(target, keep_monthly=1, of_cluster="aa").kept == ids[1:]
 
 
 @pytest.mark.nightly

@@ -22,6 +22,7 @@ BACKUP_FILES = {BACKUP_SETTINGS_FILE: 0o600, BACKUP_SERVICE_FILE: 0o644, BACKUP_
 TIMER = Path(BACKUP_TIMER_FILE).name
 REMEDIES = {
     "--new-target": "with Ansible, run site with `-e raftos_new_target=true` instead of --new-target",
+    "--shared-target": "with Ansible, run site with `-e raftos_shared_target=true` instead",
     "--plaintext": (
         "in raftos_backup, set RAFTOS_BACKUP_PASSPHRASE in `environment`, or `plaintext: true` instead of "
         "--plaintext"
@@ -55,10 +56,12 @@ def set_max_age(schedule: str, former_schedules: list[str]) -> Json:
     return {}
 
 
-def back_up(target: str, environment: Environment, *, is_new: bool, is_plaintext: bool) -> Json:
+def back_up(
+    target: str, environment: Environment, *, is_new: bool, is_shared: bool, is_plaintext: bool
+) -> Json:
     if target.startswith("/") and is_unmounted(Path(target)):
         raise Failure(f"the filesystem of {target} is not mounted; mount it")
-    options = _create_options(is_new=is_new, is_plaintext=is_plaintext)
+    options = _create_options(is_new=is_new, is_shared=is_shared, is_plaintext=is_plaintext)
     try:
         done = call("backup", "create", target, *options, environment=environment)
     except Failure as error:
@@ -69,10 +72,12 @@ def back_up(target: str, environment: Environment, *, is_new: bool, is_plaintext
     return {"warnings": done.stderr.splitlines()}
 
 
-def _create_options(*, is_new: bool, is_plaintext: bool) -> list[str]:
+def _create_options(*, is_new: bool, is_shared: bool, is_plaintext: bool) -> list[str]:
     options = []
     if is_new:
         options.append("--new-target")
+    if is_shared:
+        options.append("--shared-target")
     if is_plaintext:
         options.append("--plaintext")
     return options

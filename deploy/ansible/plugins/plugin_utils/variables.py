@@ -19,6 +19,7 @@ REQUESTS = {
     "restore_paused": {"site"},
     "restore_plaintext": {"site"},
     "new_target": {"site"},
+    "shared_target": {"site"},
     "enable_level": {"site"},
     "remove": {"remove"},
     "force": {"remove"},
@@ -74,6 +75,8 @@ def read_request(
         raise Failure("raftos_restore_plaintext needs raftos_restore")
     if request.new_target and not request.backup:
         raise Failure("raftos_new_target needs raftos_backup")
+    if request.shared_target and not request.backup:
+        raise Failure("raftos_shared_target needs raftos_backup")
     return request
 
 

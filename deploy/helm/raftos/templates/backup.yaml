@@ -74,13 +74,16 @@ spec:
               args:
                 - create
                 - {{ quote $target }}
+                {{- if $backup.sharedTarget }}
+                - --shared-target
+                {{- end }}
                 {{- if $backup.plaintext }}
                 - --plaintext
                 {{- end }}
               {{- include "raftos.backupContainer" . | nindent 14 }}
           containers:
             - name: prune
-              # It contacts the cluster only to report damage.
+              # It deletes only this cluster's backups.
               args:
                 - backup
                 - prune

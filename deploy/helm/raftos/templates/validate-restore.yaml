@@ -47,7 +47,7 @@
 
 {{- $isDrill := and (include "raftos.isRestorePaused" .) (not .Values.existingSecret) }}
 {{- if and .Release.IsInstall $isDrill (.Values.backup).enabled (eq (trimSuffix "/" (.Values.backup.target | default "")) (trimSuffix "/" .Values.restoreFrom.target)) }}
-{{- fail "this drill would add its own backups to restoreFrom.target, and prune the original's; set backup.enabled=false. For a replacement, set existingSecret, or restoreFrom.paused=false if the secret is lost" }}
+{{- fail "this drill would add its own backups to restoreFrom.target, beside the original's; set backup.enabled=false. For a replacement, set existingSecret, or restoreFrom.paused=false if the secret is lost" }}
 {{- end }}
 {{- end }}
 {{- end }}

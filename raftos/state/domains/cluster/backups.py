@@ -5,7 +5,9 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Mapping
 
-from raftos.levels import BACKUP_DAMAGE_SINCE, BACKUP_RECORD_SINCE
+from msgspec.structs import replace
+
+from raftos.levels import BACKUP_DAMAGE_SINCE, BACKUP_RECORD_SINCE, FIRST_LEVEL
 from raftos.state.clock import corrected
 from raftos.state.command import Ok, Result
 from raftos.state.domain import Context
@@ -16,7 +18,7 @@ from raftos.state.domains.cluster.types import (
     SetBackupMaxAge,
     ShowBackup,
 )
-from raftos.state.tally import Tally
+from raftos.state.tally import UNLIMITED, Tally
 
 _COMPLETED_MS, _REVISION, _MAX_AGE_MS = _NAMES = (
     "backup.completed_ms",
@@ -25,6 +27,11 @@ _COMPLETED_MS, _REVISION, _MAX_AGE_MS = _NAMES = (
 )
 _DAMAGE_MS = "backup.damage_ms"
 _DAMAGED = "backup.damaged"
+_ORIGIN = "backup.origin."
+"""With a cluster's id, the name of a row that a restore adds.
+
+Its value is 0, so it is in no digest, and members of every level and version agree with or without it.
+"""
 TALLIES = {
     **dict.fromkeys(_NAMES, Tally(since=BACKUP_RECORD_SINCE)),
     **dict.fromkeys((_DAMAGE_MS, _DAMAGED), Tally(since=BACKUP_DAMAGE_SINCE)),
@@ -69,4 +76,14 @@ def show(db: sqlite3.Connection, _query: ShowBackup) -> BackupStatus:
     for name in (_COMPLETED_MS, _DAMAGE_MS):
         if tallies.get(name):
             tallies[name] = corrected(db, tallies[name])
-    return backup_status(tallies)
+    origins = (name.removeprefix(_ORIGIN) for name in tallies if name.startswith(_ORIGIN))
+    return replace(backup_status(tallies), restored_from=next(origins, None))
+
+
+def record_origin(db: sqlite3.Connection, cluster_id: str) -> None:
+    """Record the cluster that a state is being restored from, in place of any earlier one."""
+    db.execute("DELETE FROM tallies WHERE name GLOB ?", (f"{_ORIGIN}*",))
+    db.execute(
+        "INSERT INTO tallies (name, value, most, since) VALUES (?, 0, ?, ?)",
+        (_ORIGIN + cluster_id, UNLIMITED, FIRST_LEVEL),
+    )

@@ -146,6 +146,9 @@ class BackupStatus(msgspec.Struct, frozen=True, omit_defaults=True):
     max_age_ms: int | None
     damage_ms: Annotated[int | None, described("When damage in a target was last found or repaired.")] = None
     damaged: Annotated[bool, described("Whether that damage remains.")] = False
+    restored_from: Annotated[
+        str | None, described("Only in the query's response: the cluster that this one was restored from.")
+    ] = None
 
 
 ANSWERS: Answers = {

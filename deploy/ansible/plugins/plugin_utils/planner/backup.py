@@ -61,7 +61,7 @@ def timer_files(backup: Backup, facts: Facts) -> dict[str, str]:
 
 
 def reason_against_backups(survey: Survey, saved: Saved) -> str | None:
-    """Return why the cluster may be a copy, which must not write to the original's target or prune it."""
+    """Return why the cluster may be a copy, which must not write to the original's target."""
     if saved.is_drill:
         return "the cluster is a drill (see the file `drill` in raftos_credentials_dir)"
     return "the cluster is restored paused" if survey.is_paused_restore() else None
@@ -78,7 +78,11 @@ def due_timer(survey: Survey, saved: Saved) -> Backup | None:
         return None
     facts = survey.facts[backup.host]
     is_current = facts.has_backup_timer and facts.backup_files == timer_files(backup, facts)
-    return None if is_current and not survey.request.new_target else backup
+    return None if is_current and not _is_backup_requested(survey) else backup
+
+
+def _is_backup_requested(survey: Survey) -> bool:
+    return survey.request.new_target or survey.request.shared_target
 
 
 def _add_record(plan: Plan, survey: Survey, title: str, **values: str) -> None:
@@ -108,6 +112,7 @@ def add_backup(plan: Plan, survey: Survey, backup: Backup) -> None:
         target=backup.target,
         environment=backup.environment,
         is_new=_is_new_target(survey, backup),
+        is_shared=survey.request.shared_target,
         is_plaintext=backup.is_plaintext,
     )
 
@@ -143,7 +148,7 @@ def add_timer(plan: Plan, survey: Survey, saved: Saved, admin: list[str]) -> Non
         facts = survey.facts[due.host]
         files = timer_files(due, facts)
         has_settings = facts.backup_files.get(BACKUP_SETTINGS_FILE) == files[BACKUP_SETTINGS_FILE]
-        if survey.request.new_target or not has_settings:
+        if _is_backup_requested(survey) or not has_settings:
             add_backup(plan, survey, due)  # It proves the settings, and creates the target.
         plan.add("Set up the backup timer", "install_timer", [due.host], files=files)
     backup = survey.request.backup

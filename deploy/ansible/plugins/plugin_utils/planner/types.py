@@ -69,6 +69,7 @@ class Request:
     restore_paused: bool = False
     restore_plaintext: bool = False
     new_target: bool = False
+    shared_target: bool = False
     enable_level: bool = False
     remove: str | None = None
     force: bool = False
