@@ -71,6 +71,7 @@ SECTIONS = {
     "Monitoring Commands": {
         "status": "raftos_cli.status",
         "doctor": "raftos_cli.doctor.command",
+        "alarm": "raftos_cli.alarm",
         "logs": "raftos_cli.logs.command",
         "dashboard": "raftos_cli.dashboard",
         "events": "raftos_cli.events",

@@ -27,6 +27,7 @@ SUMMARIES = {
     "ledger": "Keep accounts in a verifiable double-entry ledger.",
     "status": "Show the leader, and every member's role, state and load.",
     "doctor": "Check this host and the cluster, and suggest remedies.",
+    "alarm": "Test the delivery of alarms.",
     "logs": "Print the output of any work, by name or id.",
     "dashboard": "Open the dashboard in a browser, logged in.",
     "events": "Print cluster events, one per line.",

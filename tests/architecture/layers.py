@@ -103,6 +103,10 @@ MAY_IMPORT = {
         "levels", "config", "errors", "common.system", "member.health.maintenance", "security.certificates",
         "security.throttle",
     },
+    "member.health.notify": {
+        "common.lookup", "member.health.monitor", "member.health.alarms", "consensus.base", "rpc", "config",
+        "errors",
+    },
     "member.health.monitor": {
         "member.health.maintenance", "member.health.alarms", "member.health.reports", "consensus", "state",
         "rpc", "config", "errors",
@@ -146,7 +150,7 @@ MAY_IMPORT = {
     "chunks": {"common.cold_record", "common.durable", "errors"},
     "common.cold_record": {"errors"},
     "config.env": {"config", "errors"},
-    "config": {"common.durable", "common.mounts", "common.textinput", "errors"},
+    "config": {"common.durable", "common.mounts", "common.redaction", "common.textinput", "errors"},
     "common.portable": {"errors"},
     "common.sqlite_features": {"errors"},
     "common.cron": {"errors"},

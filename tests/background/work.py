@@ -17,6 +17,7 @@ from tests.aging.team import DAY_S, age_files, script_with_library
 from tests.background.probes import WORK
 from tests.background.site import AGENT, ENDPOINTS, MEMBERS, Site
 from tests.deploy.tools import output
+from tests.receiver import receiving
 from tests.waiting import wait_until
 
 IMAGE = "localhost/busybox:test"
@@ -163,12 +164,17 @@ def shut_down_agent(site, admin):
 
 
 def main():
-    with closing(Site(Path(sys.argv[1]))) as site:
+    with closing(Site(Path(sys.argv[1]))) as site, receiving() as receiver:
+        os.environ["RAFTOS_ALARM_WEBHOOK"] = receiver.webhook
+        os.environ["RAFTOS_HEARTBEAT_URL"] = receiver.heartbeat_url
         site.set_up()
         with site.client() as admin:
             store_data(site, admin)
             environment = run_tasks(site, admin)
             wait_for_work(site, "etcd compaction")  # It needs one leader for over a minute.
+            admin.backup.set_max_age(1)
+            wait_for_work(site, "alarm webhook")
+            admin.backup.set_max_age(None)
             damage_member(site, admin)
             let_time_pass(site, admin, environment)
             shut_down_agent(site, admin)

@@ -96,6 +96,8 @@ OLD_CLIENT = "OLD_CLIENT"
 CERTIFICATE = "CERTIFICATE"
 RESTARTS = "RESTARTS"
 ELECTIONS = "ELECTIONS"
+RECEIVER_FAILING = "RECEIVER_FAILING"
+RECEIVER_UNSET = "RECEIVER_UNSET"
 """The names of warnings."""
 FEW_COPIES_AFTER_MS = 10_000
 """How long a member must be missing chunks before the under-replication alarm is raised.
@@ -167,7 +169,16 @@ def job_warnings(node: str, jobs: tuple[str, ...]) -> list[Alarm]:
 def warnings(inputs: AlarmInputs) -> list[Alarm]:
     """Return the conditions that do not fail a health check. Equal ones from several members appear once."""
     found = [each for _, report in inputs.reports() for each in (*report.warnings, *report.machines.warnings)]
-    return list(dict.fromkeys([*found, *_cut_links(inputs)]))
+    return list(dict.fromkeys([*found, *_cut_links(inputs), *_unset_receivers(inputs)]))
+
+
+def _unset_receivers(inputs: AlarmInputs) -> Iterable[Alarm]:
+    """Yield a warning for each member that lacks a receiver which another member has."""
+    used = {setting for _, report in inputs.reports() for setting in report.receivers}
+    for name, report in inputs.reports():
+        for setting in sorted(used.difference(report.receivers)):
+            problem = f"it has no {setting}, so nothing is sent there while it leads"
+            yield Alarm(RECEIVER_UNSET, f"{problem}; set it on every member", name)
 
 
 def _cut_links(inputs: AlarmInputs) -> Iterable[Alarm]:

@@ -185,6 +185,7 @@ STORIES = {
         quota set tasks.kept 7777 => has 7777 quota show tasks.kept
         level enable => PRINTS
         doctor => PRINTS
+        alarm test => FAILS
         init --prepare --advertise 127.0.0.1 --port $PORT --data-dir new => test -f new/member.json
     """,
     "members": """
