@@ -98,7 +98,7 @@ MAY_IMPORT = {
         "common.timers", "member.health.monitor", "member.health.alarms", "member.health.reports",
         "member.handlers.trigger_sources", "member.requests.proposer", "member.requests.batcher",
         "member.health.quarantine", "member.handlers.beacons", "member.admission", "launcher.layout",
-        "launcher.proofs",
+        "launcher.proofs", "member.health.notify",
         "ledger", "security.keys", "security.passwords", "security.jwt", "consensus", "state", "rpc",
         "levels", "config", "errors", "common.system", "member.health.maintenance", "security.certificates",
         "security.throttle",
