@@ -403,8 +403,9 @@ def test_another_image_renames_every_job():
         ("safeRollout.enabled=true", {"check", "revive"}),
     ],
 )
-def test_upgrade_without_roles_still_checks_the_floor(values, expected):
-    options = ("--is-upgrade", "--set", f"existingSecret=own,{values}")
+@pytest.mark.parametrize("is_upgrade", ["true", "false"], ids=["helm-upgrade", "argo-cd"])
+def test_upgrade_without_roles_still_checks_the_floor(values, expected, is_upgrade):
+    options = (f"--is-upgrade={is_upgrade}", "--set", f"existingSecret=own,{values}")
     text = output(program("helm"), "template", "raftos", CHART, *options)
     assert jobs(text).keys() - {"tokens"} == expected
     assert ("kind: Role" in text) == ("check" in expected)

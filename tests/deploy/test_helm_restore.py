@@ -192,7 +192,7 @@ def test_release_is_backed_up_and_restored_despite_mistakes(operator):
     operator.check_rejected(f"{UPGRADE} --reuse-values -f restore.yaml", IGNORED)
     beside = "helm install copy deploy/helm/raftos -f restore.yaml"
     operator.check_rejected(f"{beside} --set existingSecret=raftos", "would accept this copy")
-    operator.check_rejected(f"{beside} -f values.yaml", "prune the original's")
+    operator.check_rejected(f"{beside} -f values.yaml", "beside the original's")
     check_drill(operator, newest_token)
 
     moved = f"backups/{operator.namespace}-moved"

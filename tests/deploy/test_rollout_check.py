@@ -4,6 +4,7 @@ import base64
 import json
 import runpy
 import socket
+from contextlib import nullcontext
 
 import pytest
 
@@ -310,3 +311,19 @@ def test_restart_can_be_assumed_for_every_change_but_a_repair(guard, monkeypatch
     monkeypatch.setenv("ASSUME_RESTART", "true")
     assert "none may stop now" in guard("a")
     assert guard("a", "OnDelete") is None
+
+
+@pytest.mark.parametrize("lookup_error", [None, socket.EAI_AGAIN, socket.EAI_NONAME])
+def test_floor_is_checked_unless_the_service_does_not_exist(monkeypatch, lookup_error):
+    def look_up(host, _port):
+        assert host == "db"
+        if lookup_error:
+            raise socket.gaierror(lookup_error, "")
+
+    check_floor = PROGRAM["check_floor"]
+    monkeypatch.setenv("RAFTOS_ENDPOINTS", "https://db:4001")
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    monkeypatch.setitem(check_floor.__globals__, "read_status", lambda: {"level": MIN_LEVEL - 1})
+    is_absent = lookup_error == socket.EAI_NONAME
+    with nullcontext() if is_absent else pytest.raises(SystemExit, match="from-older-versions"):
+        check_floor()

@@ -40,7 +40,10 @@ metadata:
   name: {{ include "raftos.jobName" (list . "revive") }}
   labels:
     {{- include "raftos.objectLabels" (list . "setup") | nindent 4 }}
-{{- else if and $replicas .Release.IsUpgrade (not (kindIs "bool" $safe.enabled)) }}
-{{- /* This part of the check needs no Role, so only `safeRollout.enabled=false` turns it off. */}}
+{{- else if and $replicas (not (kindIs "bool" $safe.enabled)) }}
+{{- /*
+This part of the check needs no Role, so only `safeRollout.enabled=false` turns it off. It is in every render,
+because Argo CD renders each sync as an install, and runs this hook even before the first.
+*/}}
 {{- include "raftos.job" (dict "root" . "args" (list "floor") "hook" "pre-upgrade") }}
 {{- end }}
