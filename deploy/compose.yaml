@@ -16,6 +16,10 @@ x-member: &member
     RAFTOS_SECRET_FILE: /etc/raftos/secret
     # A task here could read the secret.
     RAFTOS_TASKS: "false"
+    # These URLs are secrets. Set them in deploy/.env, with mode 600.
+    # The default is a space, which counts as unset, because podman-compose 1.0 cannot read an empty one.
+    RAFTOS_ALARM_WEBHOOK: ${RAFTOS_ALARM_WEBHOOK:- }
+    RAFTOS_HEARTBEAT_URL: ${RAFTOS_HEARTBEAT_URL:- }
   depends_on:
     secret:
       condition: service_completed_successfully

@@ -78,13 +78,18 @@ def _bytes_of(quantity: str) -> int:
 
 
 def environment(workload: Object, fields: dict[str, str]) -> dict[str, str]:
-    """Resolve a pod's environment, expanding `$(NAME)`. `fields` has values for `metadata.name` and so on."""
+    """Resolve a pod's environment, expanding `$(NAME)`.
+
+    `fields` has values for `metadata.name` and so on, and for the keys of Secrets, as `SECRET/KEY`.
+    """
     found: dict[str, str] = {}
     for each in container(workload)["env"]:
         value = each.get("value")
         if "resourceFieldRef" in each.get("valueFrom", {}):
             assert each["valueFrom"]["resourceFieldRef"] == {"resource": "requests.memory", "divisor": "1"}
             value = str(_bytes_of(container(workload)["resources"]["requests"]["memory"]))
+        elif "secretKeyRef" in each.get("valueFrom", {}):
+            value = fields["{name}/{key}".format_map(each["valueFrom"]["secretKeyRef"])]
         elif value is None:
             value = fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
         found[each["name"]] = _REFERENCE.sub(lambda match: found.get(match[1], match[0]), value)

@@ -85,7 +85,7 @@ class Pod:
             "metadata.namespace": NAMESPACE,
             "status.podIP": self.address,
         }
-        found = environment(owner.workload, fields)
+        found = environment(owner.workload, fields | owner.secret_keys)
         places = {"data": self.volume, "secret": owner.folder / "secret"}
         for mount in container(owner.workload)["volumeMounts"]:
             if mount["name"] in places:
@@ -227,6 +227,8 @@ class StatefulSet:
         self.pods: dict[int, Pod] = {}
         self.cluster_ids: set[str] = set()
         """The cluster ids of all pods that were ever ready."""
+        self.secret_keys: dict[str, str] = {}
+        """The values of the Secrets that variables refer to, by `SECRET/KEY`."""
         self.names_are_known = True
         self.restart_s = RESTART_S
         self._service = named(objects, "Service", self.workload["spec"]["serviceName"])["metadata"]["name"]

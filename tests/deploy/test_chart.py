@@ -258,7 +258,7 @@ def test_existing_service_account_is_not_created():
     objects = parsed(chart("serviceAccount.create=false,serviceAccount.name=mine,existingSecret=s"))
     assert named(objects, "StatefulSet", "raftos")["spec"]["template"]["spec"]["serviceAccountName"] == "mine"
     accounts = [each["metadata"]["name"] for each in objects if each["kind"] == "ServiceAccount"]
-    assert accounts == ["raftos", "raftos-setup-tokens"]
+    assert accounts == ["raftos", "raftos-setup-floor", "raftos-setup-tokens"]
 
 
 def test_release_without_other_roles_gets_those_for_rollouts_only_on_request():

@@ -171,7 +171,7 @@ def test_maximum_age_is_set_without_a_role(setting, arguments):
 
 def test_release_without_applications_suspends_them_without_a_role():
     objects = parsed(chart("existingSecret=s"))
-    assert [container(each)["args"] for each in objects if each["kind"] == "Job"] == [["tokens"]]
+    assert [container(each)["args"] for each in objects if each["kind"] == "Job"] == [["floor"], ["tokens"]]
     assert "Role" not in {each["kind"] for each in objects}
 
 

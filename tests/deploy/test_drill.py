@@ -82,6 +82,7 @@ def test_recipe_ends_with_a_result_a_restored_backup_and_a_new_image(cluster, bu
     run(user)
     with background(cluster, "kubectl port-forward service/raftos 4001", listens(4001)):
         assert result in run(job)
+    assert follow(cluster, None, "raftos kv get ann/greeting") == "hello\n"
     values = {"backup": yaml.safe_load(backup_values)["backup"] | PRIVATE_CA}
     (cluster.folder / "backup.yaml").write_text(json.dumps(values))
     filled = {line.partition("=")[0]: line for line in variables.splitlines() + bucket.splitlines()}

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
+import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -60,6 +62,20 @@ def member(name: str) -> str:
 def raftos(containers: Engine, name: str, *arguments: str) -> str:
     """Run a CLI command in a member's container, without logging in, and return its output."""
     return containers.podman("exec", member(name), "raftos", *arguments)
+
+
+@pytest.mark.parametrize("has_receivers", [True, False])
+def test_compose_gives_the_receivers_only_to_members(tmp_path: Path, has_receivers: bool) -> None:
+    lines = next(blocks(ROOT / "docs/operations/docker.md", "ini")).text
+    shutil.copy(DEPLOY / "compose.yaml", tmp_path)
+    if has_receivers:
+        (tmp_path / ".env").write_text(lines)
+    options = ("--dry-run", "--podman-path=/bin/true", f"--file={tmp_path}/compose.yaml")
+    command = (program("podman-compose", "podman-compose"), *options, "up", "--detach", "--no-build")
+    printed = subprocess.run(command, capture_output=True, text=True, check=True)
+    for line in lines.splitlines():
+        expected = line if has_receivers else f"{line.partition('=')[0]}="
+        assert (printed.stdout + printed.stderr).count(f"-e {expected} ") == 3
 
 
 def test_image_is_small_and_does_not_run_as_root(containers: Engine) -> None:

@@ -20,13 +20,16 @@ from tests.deploy.manual import (
     REGISTRY,
     SMALL,
     VERSIONS,
+    background,
     documented_block,
     follow,
+    listens,
     logged_in,
     nodes,
     on_workstation,
     writing,
 )
+from tests.deploy.recipe import on_terminal
 from tests.deploy.statefulset import Writers
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1500)]
@@ -93,6 +96,16 @@ def test_maintenance_procedures_fail_no_writes(cluster: Kubernetes, writers: Wri
     follow(cluster, "node remove raftos-4")
     follow(cluster, "kubectl delete pvc data-raftos-1", READY)
     cluster.wait(f"{ALIAS}\nraftos status --check")
+
+
+def test_guide_ends_with_a_users_key_and_task(cluster: Kubernetes) -> None:
+    if cluster.tried("kubectl get daemonset raftos-agent").returncode:
+        follow(cluster, "apply -k deploy/kubernetes/agents", AGENTS_READY)
+    script = on_workstation(cluster, documented_block("hello from an agent"), "ann")
+    with background(cluster, "kubectl port-forward service/raftos 4001", listens(4001)):
+        shown = on_terminal(cluster.inside("bash", "-ec", script), env=cluster.environment)
+    assert "hello from an agent" in shown
+    assert follow(cluster, None, "raftos kv get ann/greeting") == "hello\n"
 
 
 def from_workstation(cluster: Kubernetes, commands: str) -> str:

@@ -156,6 +156,8 @@ networkPolicy:
     enabled: false
     # The Jobs' rule for the Kubernetes API, with `to` and `ports`. Default: ports 443, 6443 and 8443 of any address.
     apiServer: {}
+    # The members' rules for the receivers in `alarms`, which need one, such as [{ports: [{port: 443}]}].
+    alarmRules: []
     # More rules for all pods, such as for S3 or for what tasks download.
     extraRules: []
 
@@ -200,6 +202,13 @@ agent:
     requests:
       cpu: 100m
       memory: 1Gi
+
+# The members' receivers. Their URLs are secrets, so each value names a Secret with the key `url`.
+alarms:
+  # Gets a POST when an alarm begins and when it ends, such as an incoming webhook of Slack or Mattermost.
+  webhookSecret: ""
+  # Is requested each minute while there is no alarm, such as a check at healthchecks.io.
+  heartbeatSecret: ""
 
 # Needs the Prometheus Operator.
 serviceMonitor:

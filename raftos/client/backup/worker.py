@@ -71,6 +71,10 @@ class BackupWorker:
             raise CancelledError
         self._on_phase(phase)
 
+    def on_wait(self) -> None:
+        """Report that another writer has the target. Raises CancelledError once the operation is stopped."""
+        self.report(Phase("waiting for the target"))
+
     def cluster_id(self, timeout_s: float | None) -> str | None:
         """Return the cluster's id, or None if no member reports it. It needs no quorum."""
         try:

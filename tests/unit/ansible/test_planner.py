@@ -471,3 +471,13 @@ def test_variable_must_be_defined_only_for_the_node_that_uses_it(name, user, oth
     require_defined(other, undefined)
     with pytest.raises(Failure, match="no eth1"):
         require_defined(user, undefined)
+
+
+@pytest.mark.parametrize("setting", ["alarm_webhook", "heartbeat_url"])
+def test_receiver_reaches_the_member_and_is_not_shown(setting):
+    url = "https://chat.example/T0PSECRET?a=b&c=d"
+    plan = Fleet(f"set db2 {setting} {url}").plan()
+    assert f"'RAFTOS_{setting.upper()}': '{url}'" in str([stage.arguments for stage in plan.stages])
+    shown = str([plan.notes, *((stage.title, stage.details) for stage in plan.stages)])
+    assert f"adds RAFTOS_{setting.upper()}" in shown
+    assert "T0PSECRET" not in shown

@@ -50,6 +50,21 @@ spec:
   egress:
     {{- include "raftos.commonEgress" . | nindent 4 }}
     {{- include "raftos.items" .Values.networkPolicy.egress.extraRules | nindent 4 }}
+{{- with .Values.networkPolicy.egress.alarmRules }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $name }}-alarms
+  labels:
+    {{- include "raftos.objectLabels" (list $ "member") | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "raftos.labels" (list $ "member") | nindent 6 }}
+  policyTypes: [Egress]
+  egress: {{ toJson . }}
+{{- end }}
 {{- range $component, $_ := pick (include "raftos.components" . | fromYaml) "agent" "gateway" }}
 ---
 apiVersion: networking.k8s.io/v1

@@ -82,6 +82,13 @@ spec:
             - name: {{ $variable }}
               value: {{ quote $value }}
             {{- end }}
+            {{- range $variable, $secret := dict "RAFTOS_ALARM_WEBHOOK" (.Values.alarms).webhookSecret "RAFTOS_HEARTBEAT_URL" (.Values.alarms).heartbeatSecret }}
+            {{- if $secret }}
+            - name: {{ $variable }}
+              valueFrom:
+                secretKeyRef: {name: {{ quote $secret }}, key: url}
+            {{- end }}
+            {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
