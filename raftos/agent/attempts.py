@@ -267,6 +267,8 @@ class Attempts:
             covered = {run_of(each.task, each.attempt) for each in sync.held}
             covered |= {run_of(each.task, each.attempt) for each in response.assigned}
             self._renew_leases(covered - revoked, sent_s, response.lease_ms / 1000)
+        if response.extension_ms:
+            self._renew_leases(self._still_leased(sync.held, now_s), sent_s, response.extension_ms / 1000)
         for stop in response.stop:  # After the renewal, which lets a frozen attempt handle its stop signal.
             self._stop(stop)
         for noted in response.noted:
@@ -319,6 +321,12 @@ class Attempts:
                 held.state = "dropped"
         elif held.state == "ended" and not stop.cancelled:
             self._forget(run)
+
+    def _still_leased(self, attempts: tuple[Attempt, ...], now_s: float) -> set[str]:
+        """Return those that run under a valid lease. No earlier leader can have declared them lost."""
+        reported = {run_of(each.task, each.attempt) for each in attempts}
+        leased = {run for run, held in self._held.items() if held.state == "running" and now_s < held.pause_s}
+        return reported & leased
 
     def _renew_leases(self, runs: set[str], sent_s: float, lease_s: float) -> None:
         """Extend the leases of these attempts, counted from when the heartbeat was sent."""

@@ -105,7 +105,7 @@ class Consensus(Protocol):
         """Wait until the local state machine contains every write acknowledged before this call.
 
         Returns the read index. Raises NoQuorum if no leader is confirmed before the deadline. Without
-        `applied`, it only waits for that confirmation, and the state machine may still be behind.
+        `applied`, it only waits for that confirmation, so the state machine and the index may be behind.
         """
 
     async def transfer(self, target_id: str | None, deadline: float) -> str:

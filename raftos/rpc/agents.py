@@ -269,6 +269,9 @@ class Told(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     delete_volumes: Annotated[tuple[str, ...], described("The directories of removed volumes.")] = ()
     is_copy: Annotated[bool, described("It is rejected, and has run beside the holder of its id.")] = False
     secret_ids: Annotated[tuple[str, ...], described("Names the member's cluster secrets, in order.")] = ()
+    extension_ms: Annotated[
+        int, described("Like `lease_ms`, but only for running attempts whose lease has not begun to expire.")
+    ] = 0
 
     def brings_news(self) -> bool:
         """Whether this response contains an update, and so must be sent without long polling."""
@@ -280,6 +283,7 @@ class Told(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
             or self.stop
             or self.noted
             or self.errands
+            or self.extension_ms
         )
 
 

@@ -12,6 +12,8 @@
 All pending reads share one round. A read that arrives during a round needs a later one, because responses
 already in flight may predate the read. Several rounds overlap if they take long (`common/pipeline.py`).
 
+A caller that only wants the leadership confirmed skips steps 1 and 4, and so waits for no disk.
+
 A follower replaces steps 1 to 3 with a `BarrierAsked` request to the leader, shared by all reads that were
 pending when it was sent. These requests overlap in the same way.
 """
@@ -129,10 +131,9 @@ class Barriers:
         if self._rounds and core.now - self._confirm_sent_at >= core.timings.heartbeat_s:
             self._send_newest_round()
         has_room = self._round_depth.has_room(len(self._rounds))
-        if self._pending_reads and has_room and self._has_committed_in_term():
+        reads = self._take_startable() if self._pending_reads and has_room else None
+        if reads:
             self._round_id += 1
-            reads = self._pending_reads
-            self._pending_reads = []
             self._rounds.append(
                 _ConfirmationRound(
                     id=self._round_id,
@@ -144,6 +145,15 @@ class Barriers:
                 )
             )
             self._send_newest_round()
+
+    def _take_startable(self) -> list[_Read]:
+        """Take the pending reads for a round. Those that use its read index need a current commit index."""
+        pending = self._pending_reads
+        if self._has_committed_in_term():
+            self._pending_reads = []
+            return pending
+        self._pending_reads = [read for read in pending if read.awaits_apply]
+        return [read for read in pending if not read.awaits_apply]
 
     def _has_committed_in_term(self) -> bool:
         """Whether this leader has committed an entry of its term, so that its commit index is current."""

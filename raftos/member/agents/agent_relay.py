@@ -156,7 +156,7 @@ class AgentRelay:
             )
         check_heartbeat(sync)
         loop = asyncio.get_running_loop()
-        answer_at = loop.time() + sync.wait_ms / 1000  # The long poll includes time without a leader.
+        answer_at = loop.time() + self._hold_s(sync)  # The long poll includes time without a leader.
         is_urgent = sync.agent in self._queues or sync.agent in self._just_freed
         pending = PendingHeartbeat(sync, loop.create_future(), loop.create_future(), is_urgent)
         if sync.ends:
@@ -187,6 +187,19 @@ class AgentRelay:
         if queue := self._queues.get(sync.agent):
             response = msgspec.structs.replace(response, errands=queue.take(loop.time()))
         return merge_update(response, pending.update.result()) if pending.update.done() else response
+
+    def _hold_s(self, sync: Heartbeat) -> float:
+        """Return how long a response may be held for updates.
+
+        A lease that the leader holds is lost in its crash, and the agent's previous one is two polls old.
+        So the leader polls for half as long, which leaves these agents as much time for the election.
+        """
+        wait_s = sync.wait_ms / 1000
+        if not sync.held:
+            return wait_s
+        status = self._consensus.status()
+        may_fail_over = status.leader_id == self._member_id and len(status.voters) > 1
+        return wait_s / 2 if may_fail_over else wait_s
 
     def _release(self, agent_id: str, update: HeartbeatResponse) -> None:
         """End the agent's long poll, if it has one, with this update."""

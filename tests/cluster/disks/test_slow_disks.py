@@ -72,6 +72,24 @@ def test_equally_slow_disks_keep_the_leader_and_the_tasks(fresh, tmp_path, delay
         assert [Path(f"/proc/{pid}").exists() for pid in starts.read_text().split()] == [True] * 3
 
 
+def test_leader_crash_restarts_no_task_on_the_other_members(fresh, tmp_path):
+    starts = tmp_path / "starts"
+    starts.touch()
+    old = fresh.leader()
+    survivors = fresh.followers()
+    with fresh.client(*survivors, timeout_s=60) as client:
+        for member in survivors:
+            command = ["sh", "-c", f"echo $$ >> {starts}; exec sleep 600"]
+            client.tasks.submit(command, count=2, needs={"cpu": 10}, where={"node": member.name})
+        wait_until("the tasks run", lambda: len(starts.read_text().split()) == 4)
+        with delayed_syncs(fresh, fresh.members, 600):
+            client.kv.put("a", "1")
+            fresh.pause(old)  # As after a power cut, its connections stay open.
+            for _ in range(5):  # These outlast the old leases.
+                client.kv.put("a", "2")
+        assert [Path(f"/proc/{pid}").exists() for pid in starts.read_text().split()] == [True] * 4
+
+
 def test_slow_leader_is_replaced(fresh):
     old = fresh.leader()
     with fresh.client() as client, delayed_syncs(fresh, [old], 300):

@@ -6,7 +6,8 @@ import pytest
 
 from raftos.rpc.agents import SYNC, Attempt, Ended, Heartbeat, Stop
 from tests.simulation.system.cluster import simulate
-from tests.simulation.system.steps import start_task
+from tests.simulation.system.steps import second_attempt, start_task
+from tests.simulation.system.workloads import FOREVER
 
 
 def slow_down(hosts, sync_s):
@@ -61,6 +62,59 @@ def test_slow_or_hung_leader_is_replaced_once(sync_s):
         assert list(cluster.commands()) == cluster.started[:1]
 
     simulate(scenario, agents=1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [2, 3])
+@pytest.mark.parametrize("power_cut", [False, True])
+def test_leader_crash_on_slow_disks_restarts_no_task(seed, power_cut):
+    async def scenario(cluster):
+        async with cluster.client() as client:
+            await client.tasks.submit(FOREVER, count=3)
+        await cluster.until("the attempts", lambda: len(cluster.commands()) == 3)
+        slow_down(cluster.members, 0.6)
+        async with cluster.client() as client:
+            await client.kv.put("a", "1")
+        await asyncio.sleep(2 + cluster.random.random())
+        old = cluster.leader()
+        with cluster.isolated(*([old] if power_cut else [])):
+            cluster.kill(old, power_cut=power_cut)
+            await asyncio.sleep(6)
+        assert set(cluster.commands()) == set(cluster.started)
+        assert len(cluster.started) == 3
+
+    simulate(scenario, seed, agents=3)
+
+
+def test_new_leader_does_not_thaw_an_attempt_that_its_predecessor_has_replaced():
+    async def scenario(cluster):
+        host = await start_task(cluster, on_disconnect="pause")
+        with cluster.isolated(host):
+            await second_attempt(cluster)
+            slow_down(cluster.members, 2.0)
+            cluster.kill(cluster.leader())
+            await cluster.until("a new leader", cluster.leader)
+        await cluster.until("the first attempt's end", lambda: cluster.started[0] not in cluster.commands())
+
+    simulate(scenario, agents=2)
+
+
+def test_leader_without_a_quorum_proposes_no_loss():
+    """Its successor may have extended the lease, and a later leader could still commit the entry."""
+
+    async def scenario(cluster):
+        host = await start_task(cluster)
+        leader = cluster.leader()
+        log = leader.driver._journal
+        cluster.kill(host, power_cut=True)
+        await asyncio.sleep(3.5)
+        index = log.last_index
+        with cluster.isolated(leader):
+            await asyncio.sleep(2.5)
+            assert cluster.leader() is leader, "it has not noticed yet"
+            assert log.last_index == index
+
+    simulate(scenario, agents=1, election_timeout_ms=4000)
 
 
 def heartbeat_of(host, **fields):
