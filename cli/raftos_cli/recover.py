@@ -37,28 +37,42 @@ from raftos_cli.common.base import Command, Invocation, pass_invocation
     help="Only discard a damaged end of the journal, and keep all members. This can lose acknowledged "
     "writes, unless a power cut caused the damage.",
 )
+@click.option(
+    "--without",
+    metavar="NAME",
+    multiple=True,
+    help="Give up this member, which accepts a connection but does not respond. Repeatable.",
+)
 @pass_invocation
-def recover(run: Invocation, config: Path, answer: str | None, truncate_journal: bool) -> None:
+def recover(
+    run: Invocation, config: Path, answer: str | None, truncate_journal: bool, without: tuple[str, ...]
+) -> None:
     """Recover from permanent quorum loss using one member.
 
     It becomes the only voter. Acknowledged writes that it had not received are lost. All other members are
-    removed and must rejoin with new ids. It exits 4 while any member of the cluster responds.
+    removed and must rejoin with new ids. It exits 4 while any member of the cluster responds, and
+    while one that may be frozen is not named with --without.
     """
+    given_up = [f"--without={name}" for name in without]
     if truncate_journal:
-        value = run_recovery(config, answer, "--truncate-journal")
+        value = run_recovery(config, answer, "--truncate-journal", *given_up)
         run.output.data(value, lambda: None)
         run.output.say(
             f"Discarded {value['size_bytes']} bytes after entry {value['last_index']}. Any acknowledged "
             "write in them may be lost. Start the members whose journals are intact, then this one."
         )
         return
-    value = run_recovery(config, answer)
+    value = run_recovery(config, answer, *given_up)
     run.output.data(value, lambda: None)
     lost = len(value["dropped"])
     run.output.say(
         f"{value['member']} is the only voter of {value['cluster']!r} now, in term {value['term']}, and "
         f"continues without {lost} other{'' if lost == 1 else 's'}. Next, rejoin the other "
         "members and start this one, in the order of docs/operations/disaster-recovery.md."
+    )
+    run.output.say(
+        "Then repeat recent revocations: a revoked token, a removed user or a withdrawn grant works again if "
+        "this member had not received that change."
     )
 
 

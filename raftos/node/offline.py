@@ -2,7 +2,7 @@
 
     python -m raftos snapshot inspect FILE
     python -m raftos snapshot restore FILE --config CONFIG
-    python -m raftos recover --config CONFIG [--truncate-journal] [--yes CLUSTER]
+    python -m raftos recover --config CONFIG [--truncate-journal | --without NAME...] [--yes CLUSTER]
 
 The CLI runs these as subprocesses, because it does not import consensus. The result goes to stdout as one
 JSON object, and messages to stderr; an error determines the exit code. `snapshot inspect` also runs on
@@ -142,12 +142,19 @@ def _parser() -> argparse.ArgumentParser:
     recover_.add_argument(
         "--truncate-journal", action="store_true", help="only discard a damaged end of the journal"
     )
-    recover_.set_defaults(
-        run=lambda options: (truncate_journal if options.truncate_journal else recover)(
-            _config(options.config), options.yes
-        )
+    recover_.add_argument(
+        "--without", metavar="NAME", action="append", default=[], help="give up this unresponsive member"
     )
+    recover_.set_defaults(run=_run_recovery)
     return parser
+
+
+def _run_recovery(options: argparse.Namespace) -> RecoveredMember | Tail:
+    if not options.truncate_journal:
+        return recover(_config(options.config), options.yes, without=options.without)
+    if options.without:
+        raise InvalidInput("--truncate-journal keeps all members, so it takes no --without")
+    return truncate_journal(_config(options.config), options.yes)
 
 
 def _config(file: Path) -> Config:
@@ -286,16 +293,23 @@ def _open(file: Path) -> BinaryIO:
 
 
 def recover(
-    config: Config, answer: str | None, ask: Callable[[], str] = sys.stdin.readline
+    config: Config,
+    answer: str | None,
+    ask: Callable[[], str] = sys.stdin.readline,
+    *,
+    without: Sequence[str] = (),
 ) -> RecoveredMember:
-    """Make a stopped member the only voter, after confirmation by cluster name. Raises RaftosError."""
+    """Make a stopped member the only voter, after confirmation by cluster name. Raises RaftosError.
+
+    `without` must name each member that accepts a connection, but does not respond.
+    """
     from raftos.node.running_members import require_others_stopped
 
     with _stopped_member(config) as directory:
         if answer is None:  # Spare the operator a prompt. Members may start while it waits, so check again.
-            require_others_stopped(config)
+            require_others_stopped(config, without)
         _confirm(config, answer, ask, _warning(config))
-        require_others_stopped(config)
+        require_others_stopped(config, without)
         # The recovered state may not know newer chunks on disk. Deleting the owner record makes garbage
         # collection keep them for seven days.
         (directory.path / "files" / "owner.json").unlink(missing_ok=True)

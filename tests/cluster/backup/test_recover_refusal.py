@@ -1,4 +1,4 @@
-"""`raftos recover` refuses while another member of its cluster responds, and only then."""
+"""`raftos recover` refuses while another member of its cluster responds or may be frozen, and only then."""
 
 import json
 import shutil
@@ -25,8 +25,8 @@ def hosts(tmp_path):
         yield hosts
 
 
-def recover(hosts):
-    return hosts.run("recover", "--config", hosts.directory(0) / "member.json", "--yes", "main")
+def recover(hosts, *options):
+    return hosts.run("recover", "--config", hosts.directory(0) / "member.json", "--yes", "main", *options)
 
 
 def stored(hosts):
@@ -35,16 +35,17 @@ def stored(hosts):
     return {each: each.read_bytes() for each in files if not each.name.endswith("-shm")}
 
 
-def assert_recovers(hosts):
-    done = recover(hosts)
+def assert_recovers(hosts, *options):
+    done = recover(hosts, *options)
     assert done.returncode == 0, done.stderr
+    assert "repeat recent revocations" in (done.stdout + done.stderr).splitlines()[-1]
     hosts.start(0)
     hosts.wait_for_voters(1)
     with hosts.client() as client:
         assert client.kv.get("early").value == b"1"
 
 
-def test_running_members_refuse_the_recovery_and_hanging_ones_do_not(hosts):
+def test_running_members_refuse_the_recovery_and_frozen_ones_must_be_named(hosts):
     with hosts.client(1) as client:
         client.kv.put("late", "2")
         before = stored(hosts)
@@ -55,11 +56,18 @@ def test_running_members_refuse_the_recovery_and_hanging_ones_do_not(hosts):
         assert client.kv.get("late").value == b"2"
     hosts.processes[2].send_signal(signal.SIGSTOP)
     wait_until("n1 has no quorum", lambda: hosts.run("status", "--check", through=1).returncode == 5)
-    refused = recover(hosts)
+    refused = recover(hosts, "--without", "n1", "--without", "n2")
     assert refused.returncode == 4
     assert all(text in refused.stderr for text in ("n1 (", "no majority works"))
     hosts.processes[1].send_signal(signal.SIGSTOP)
-    assert_recovers(hosts)
+    for options in ((), ("--without", "n1")):
+        refused = recover(hosts, *options)
+        assert refused.returncode == 4
+        assert "`--without n1 --without n2`" in refused.stderr
+        assert stored(hosts) == before
+    hosts.kill(1)
+    assert "`--without n2`" in recover(hosts).stderr
+    assert_recovers(hosts, "--without", "n2")
 
 
 def test_member_that_only_the_seeds_name_refuses_the_recovery(hosts):
