@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import shutil
 import signal
 import subprocess
 import time
@@ -24,12 +25,15 @@ import structlog
 from raftos.agent import programs
 from raftos.agent.supervisor.run import RESULT, Order
 from raftos.agent.supervisor.spawn import oom_score
+from raftos.errors import StartupError
 from raftos.launcher.eviction import UNUSED_S
 from raftos.state.domains.tasks.instance import ImageDigests
 
 PODMAN_TIMEOUT_S = 60
 PULL_TIMEOUT_S = 3_600
 RETRY_S = 5
+MIN_PODMAN = (4, 3)
+"""The first version with `rmi --no-prune`. With 3.4, which lacks `rm --time`, every sweep would fail too."""
 _ENGINE_VARIABLE = re.compile("CONTAINERS_.*|REGISTRY_AUTH_FILE|(?i:(https?|no)_proxy)")
 _ENV_FILE_LINE = re.compile(r"\w[^\s=]*=[^\r\n]{0,15000}")
 
@@ -54,6 +58,32 @@ class _Inspected(msgspec.Struct, rename="pascal"):
     digest: str = ""
     repo_tags: list[str] | None = None
     config: dict[str, object] = {}
+
+
+def find_podman() -> str:
+    """Return the path of podman. Raises StartupError if it is missing, broken or too old."""
+    needs = f"the setting `containers` needs podman {MIN_PODMAN[0]}.{MIN_PODMAN[1]} or later"
+    podman = shutil.which("podman")
+    if podman is None:
+        raise StartupError(f"{needs}; install it (apt install podman)")
+    try:
+        done = subprocess.run(
+            [podman, "--version"],
+            capture_output=True,
+            text=True,
+            errors="replace",
+            check=False,
+            timeout=PODMAN_TIMEOUT_S,
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise StartupError(f"{needs}, but `{podman} --version` failed: {error}") from error
+    found = re.search(r"\bversion (\d+)\.(\d+)", done.stdout)
+    if found is None:
+        printed = (done.stderr or done.stdout).strip()[:200]
+        raise StartupError(f"{needs}, but `{podman} --version` printed no version: {printed!r}")
+    if (int(found[1]), int(found[2])) < MIN_PODMAN:
+        raise StartupError(f"{needs}, but {podman} is {found[0]}; upgrade it, or turn the setting off")
+    return podman
 
 
 class ContainerEngine:

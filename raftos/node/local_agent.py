@@ -22,7 +22,7 @@ import structlog
 from raftos.agent import capacity
 from raftos.agent.accounts import UID_RANGE, Accounts, can_switch_to
 from raftos.agent.agent import Agent
-from raftos.agent.containers import ContainerEngine
+from raftos.agent.containers import ContainerEngine, find_podman
 from raftos.agent.gpus import check_declared, detect_gpus, inherited_variables
 from raftos.agent.heartbeats import RETRY_S
 from raftos.agent.job_directories import RootSettings
@@ -185,11 +185,11 @@ def _check_delegation(*, containers: bool) -> None:
 
 
 def check_task_settings(config: Config | AgentConfig) -> None:
-    """Raise StartupError if a setting for tasks is unusable, or podman is needed and missing."""
+    """Raise StartupError if a setting for tasks is unusable, or podman is needed and unusable."""
     _check_task_defaults(config)
     _accounts(config, isolated=user_of(config) is not None)
     if config.containers:
-        _find_podman()
+        find_podman()
 
 
 def _check_task_defaults(config: Config | AgentConfig) -> None:
@@ -203,14 +203,8 @@ def _check_task_defaults(config: Config | AgentConfig) -> None:
         )
 
 
-def _find_podman() -> str:
-    if (podman := shutil.which("podman")) is None:
-        raise StartupError("the setting `containers` needs podman; install it (apt install podman)")
-    return podman
-
-
 def _container_engine(node_id: str, data: Path) -> ContainerEngine:
-    podman = _find_podman()
+    podman = find_podman()
     if os.geteuid() != 0 or containment.writable_cgroup() is None:
         raise StartupError(
             "the setting `containers` needs a daemon that runs as root and can write to cgroup v2"
