@@ -471,6 +471,11 @@ CREATE TABLE machine (
     state_hash BLOB NOT NULL
 ) STRICT;
 
+CREATE TABLE member_disks (  -- level 14
+    id TEXT PRIMARY KEY,
+    disk TEXT NOT NULL
+) STRICT, WITHOUT ROWID;
+
 CREATE TABLE members (
     id TEXT PRIMARY KEY,
     name TEXT NOT NULL UNIQUE,

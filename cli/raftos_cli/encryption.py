@@ -137,7 +137,7 @@ def rotate(
 @node_options
 @pass_invocation
 def status(run: Invocation, local: bool, data_dir: Path | None, config: Path | None) -> None:
-    """Show which nodes are encrypted.
+    """Show which nodes are encrypted, and whether the cluster requires it.
 
     With --local, --data-dir or --config, prints unencrypted, converting, locked or unlocked.
     """
@@ -153,7 +153,10 @@ def status(run: Invocation, local: bool, data_dir: Path | None, config: Path | N
     items = [{field: node[field] for field in ("name", "role", "encrypted")} for node in value["nodes"]]
     columns = [Column("NODE", wraps=True), Column("ROLE"), Column("ENCRYPTED")]
     rows = [[node["name"], node["role"], encryption_of(node)] for node in items]
-    run.output.data({"items": items}, lambda: print_table(columns, rows))
+    is_required = value["encryption_required"]
+    run.output.data({"items": items, "required": is_required}, lambda: print_table(columns, rows))
+    if is_required:
+        run.output.say("Encryption is required: a member without a key needs --plaintext.")
 
 
 def _state_of(storage: NodeStorage) -> str:

@@ -120,6 +120,7 @@ def inspect(run: Invocation, file: Path) -> None:
     help="Restore only the member with this configuration file.",
 )
 @paused_option
+@click.option("--plaintext", is_flag=True, help="Allow an encrypted cluster's data to be stored unencrypted.")
 @pass_invocation
 def restore(
     run: Invocation,
@@ -129,6 +130,7 @@ def restore(
     detach: bool,
     config: Path | None,
     paused: bool,
+    plaintext: bool,
 ) -> None:
     """Create a cluster from the state in FILE, without file contents.
 
@@ -149,6 +151,8 @@ def restore(
                 "--config restores one data directory; omit --nodes, --data-dir and --detach"
             )
         options = ["--paused"] if paused else []
+        if plaintext:
+            options.append("--plaintext")
         with phases(run, "restoring the state"):
             value = run_offline("snapshot", "restore", file, "--config", config, *options)
         run.output.data(value, lambda: None)
@@ -158,7 +162,7 @@ def restore(
         return
     from raftos_cli.dev.restore import restore_cluster
 
-    restore_cluster(run, file, nodes or 3, data_dir, detach=detach)
+    restore_cluster(run, file, nodes or 3, data_dir, detach=detach, plaintext=plaintext)
 
 
 def _inspect_file(file: Path) -> dict[str, Any]:

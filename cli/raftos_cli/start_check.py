@@ -37,7 +37,6 @@ MEMBER_VARIABLES = frozenset(
     {
         *VARIABLES.values(),
         "RAFTOS_BOOTSTRAP",
-        "RAFTOS_PLAINTEXT",
         "RAFTOS_RESTORE_PAUSED",
         "RAFTOS_TASKS",
     }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from pathlib import Path
 
 from raftos.backup.results import Backup
 from raftos.client.cluster_status import fetch_status
@@ -21,6 +22,15 @@ async def encrypted_members(core: Core) -> list[str]:
         machines = await AsyncMachines(core).list(stale=True)
         encrypted |= silent & {each.name for each in machines if ENCRYPTED in each.labels}
     return sorted(encrypted)
+
+
+def reject_plaintext_backup(exposed: list[str], target: str | Path) -> None:
+    """Raise InvalidInput if a backup would store the data of these encrypted members without a passphrase."""
+    if exposed:
+        raise InvalidInput(
+            f"the data of {', '.join(exposed)} is encrypted, but its backup in {target} would not be; start "
+            "a new target with --passphrase-file or RAFTOS_BACKUP_PASSPHRASE, or allow that with --plaintext"
+        )
 
 
 def reject_plaintext_restore(backup: Backup, destination: str, remedy: str) -> None:

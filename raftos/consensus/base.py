@@ -70,6 +70,10 @@ class Duplicate(StartupError):
     """Another process holds this member's id, or has held it since this directory was copied."""
 
 
+class Unencrypted(StartupError):
+    """The cluster requires encryption at rest, and this member has neither a key nor `--plaintext`."""
+
+
 class Snapshot(Protocol):
     """A snapshot file, protected from deletion inside `with await consensus.snapshot(...) as held:`."""
 

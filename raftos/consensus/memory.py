@@ -322,6 +322,7 @@ class MemorySnapshot:
                 raw_bytes=copy.size_bytes,
                 version="",
                 created_ms=0,
+                requires_encryption=copy.requires_encryption,
             )
             self._content = b"".join(encoded(header, [path.read_bytes()]))
         self.index = copy.applied_index

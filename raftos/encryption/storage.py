@@ -3,6 +3,7 @@
     DATA/           the data directory
     DATA.private/   the cluster secret and other credentials, with symbolic links in their usual places
     DATA.keyring    the wrapped data key; durable before anything is encrypted with it
+    DATA.plaintext  instead of these two: an empty file that records `--plaintext`
 
 `unlock` comes before any look into them, because in a locked directory every file appears to be missing.
 """
@@ -26,6 +27,7 @@ from raftos.encryption.keyring import Keyring, load_keyring, wrap
 from raftos.errors import Conflict, StartupError
 
 PRIVATE = ".private"
+PLAINTEXT = ".plaintext"
 
 
 class NodeStorage:
@@ -85,6 +87,7 @@ class NodeStorage:
             key = keyring.unwrap(self.source)[0]
             for directory in (self.data, self.private):
                 ensure_encrypted(directory, key)
+            withdraw_plaintext(self.data)
             return key
 
     def _create(self, source: KeySource) -> Keyring:
@@ -194,9 +197,34 @@ def will_encrypt(data: Path) -> bool:
     return fscrypt.key_id_of(data if data.exists() else data.parent) is not None
 
 
+def declare_plaintext(data: Path) -> None:
+    """Durably record `--plaintext` for a member without a key. Raises StartupError."""
+    if will_encrypt(data) or is_declared_plaintext(data):
+        return
+    try:
+        make_folder(data.parent)
+        write_file(_plaintext_file(data), b"")
+    except OSError as error:
+        raise StartupError(f"cannot record --plaintext beside {data}: {error.strerror}") from error
+
+
+def is_declared_plaintext(data: Path) -> bool:
+    return os.path.lexists(_plaintext_file(data))
+
+
+def withdraw_plaintext(data: Path) -> None:
+    """Delete the record of `--plaintext`, so that it does not excuse a key that is lost later."""
+    with suppress(OSError):  # It is usually absent, and the next start tries again.
+        _plaintext_file(data).unlink()
+
+
+def _plaintext_file(data: Path) -> Path:
+    return Path(os.path.realpath(data) + PLAINTEXT)
+
+
 def require_encrypted(data: Path, name: str) -> None:
-    """Raise StartupError unless a new member of an encrypted cluster is encrypted too."""
-    if not will_encrypt(data):
+    """Raise StartupError unless a new member of an encrypted cluster is encrypted or declared plaintext."""
+    if not (will_encrypt(data) or is_declared_plaintext(data)):
         raise StartupError(
             f"the cluster is encrypted at rest, but {name} would store its data unencrypted; {SET_KEY}, or "
             "allow that with --plaintext, and repeat the command. To give up the join, stop its service "

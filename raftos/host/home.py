@@ -49,7 +49,7 @@ from raftos.config import (
     with_port,
 )
 from raftos.encryption import fscrypt
-from raftos.encryption.storage import NodeStorage, locked, require_encrypted
+from raftos.encryption.storage import NodeStorage, declare_plaintext, locked, require_encrypted
 from raftos.errors import Busy, Conflict, InvalidInput, LimitReached, NotEnabled, RaftosError, StartupError
 from raftos.host import address, retained
 from raftos.host.address import MemberAddress
@@ -423,13 +423,15 @@ class Home:
         """
         plan = self.plan()
         assert plan is not None
+        if plaintext:
+            self.declare_plaintext()
         config = self.config()
         if config is not None and config.member_id == plan.id:
             return config
         if plan.replaces is not None:
             self.stop_tasks()
         try:
-            return self._join(client, self._with_ports(plan), task_user, plaintext=plaintext)
+            return self._join(client, self._with_ports(plan), task_user)
         except (Conflict, InvalidInput, LimitReached) as error:
             if isinstance(error, Busy | NotEnabled):
                 raise
@@ -439,7 +441,13 @@ class Home:
                 raise
         # The new id of an interrupted rejoin was removed before it ever ran.
         renewed = msgspec.structs.replace(plan, id=secrets.token_hex(8))
-        return self._join(client, self._with_ports(renewed), task_user, plaintext=plaintext)
+        return self._join(client, self._with_ports(renewed), task_user)
+
+    def declare_plaintext(self) -> None:
+        """Record `--plaintext` for all later starts of a member without a key. Raises StartupError."""
+        storage = NodeStorage.of(self.config_file)
+        if not storage.has_key:
+            declare_plaintext(self.data if self.plan() else storage.data)
 
     def discard_plan(self) -> None:
         """Delete `joining.json`, once the caller has recorded the new member or the join was rejected."""
@@ -491,7 +499,7 @@ class Home:
 
         _call(access, timeout_s, ask)
 
-    def _join(self, client: Client, plan: Plan, task_user: str | None, *, plaintext: bool) -> Config:
+    def _join(self, client: Client, plan: Plan, task_user: str | None) -> Config:
         joined = client.members.add(
             plan.id,
             plan.name,
@@ -499,7 +507,7 @@ class Home:
             endpoint=plan.endpoint,
             role=plan.role,
         )
-        if joined.encrypted and not plaintext and not NodeStorage.of(self.config_file).has_key:
+        if joined.encrypted and not NodeStorage.of(self.config_file).has_key:
             require_encrypted(self.data, plan.name)
         if plan.replaces is not None:
             self.reset(plan.replaces, retained.PURGED if plan.purge else ())

@@ -1,4 +1,4 @@
-"""Keeps what the daemon of an encrypted node writes outside its data directory encrypted too."""
+"""A daemon's encryption at rest: the state of its data directory, and what it writes outside of it."""
 
 from __future__ import annotations
 
@@ -13,8 +13,17 @@ import structlog
 
 from raftos.config import AgentConfig, Config
 from raftos.encryption import fscrypt
-from raftos.encryption.storage import NodeStorage, ensure_encrypted, locked, outside_directories, require_own
+from raftos.encryption.storage import (
+    NodeStorage,
+    ensure_encrypted,
+    is_declared_plaintext,
+    locked,
+    outside_directories,
+    require_own,
+    will_encrypt,
+)
 from raftos.errors import StartupError
+from raftos.state.domains.members import DiskState
 
 _log = structlog.get_logger(__name__)
 
@@ -60,3 +69,11 @@ def _redirect_sqlite_temporaries(directory: Path) -> None:
     quoted = str(directory).replace("'", "''")
     with closing(sqlite3.connect(":memory:")) as db:
         db.execute(f"PRAGMA temp_store_directory = '{quoted}'")
+
+
+def disk_state(config: Config) -> DiskState:
+    """Return whether a member's unlocked data directory is encrypted, or may be plaintext."""
+    data = Path(config.data_dir)
+    if will_encrypt(data):
+        return "encrypted"
+    return "plaintext" if config.plaintext or is_declared_plaintext(data) else "undeclared"

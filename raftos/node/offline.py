@@ -131,8 +131,11 @@ def _parser() -> argparse.ArgumentParser:
     restore_.add_argument("file", type=Path)
     restore_.add_argument("--config", required=True, type=Path)
     restore_.add_argument("--paused", action="store_true", help="start no task, trigger or service")
+    restore_.add_argument("--plaintext", action="store_true", help="allow a member without a key")
     restore_.set_defaults(
-        run=lambda options: restore(options.file, _config(options.config), paused=options.paused)
+        run=lambda options: restore(
+            options.file, _config(options.config), paused=options.paused, plaintext=options.plaintext
+        )
     )
     recover_ = words.add_parser("recover", help="make a stopped member the only voter of its cluster")
     recover_.add_argument("--config", required=True, type=Path)
@@ -213,7 +216,7 @@ def _members_in(configuration: bytes) -> list[dict[str, str]]:
     return [{"id": peer.id, "address": peer.address, "standing": str(peer.standing)} for peer in peers]
 
 
-def restore(file: Path, config: Config, *, paused: bool = False) -> Restored:
+def restore(file: Path, config: Config, *, paused: bool = False, plaintext: bool = False) -> Restored:
     """Restore a snapshot as the initial state of a member of a new cluster. Raises RaftosError."""
     from raftos.node.directory import DataDirectory
 
@@ -223,6 +226,7 @@ def restore(file: Path, config: Config, *, paused: bool = False) -> Restored:
         )
     folder = Path(config.data_dir)
     _require_unused(folder)
+    _check_encryption(file, config, plaintext=plaintext)
     with DataDirectory(config) as directory:
         directory.claim()
         work = folder / RESTORING
@@ -243,6 +247,23 @@ def _require_unused(folder: Path) -> None:
         raise InvalidInput(
             f"{folder} is not empty (it holds {', '.join(sorted(found))}); a snapshot is restored into an "
             "empty data directory only, nothing was changed"
+        )
+
+
+def _check_encryption(file: Path, config: Config, *, plaintext: bool) -> None:
+    """Raise InvalidInput if the snapshot's cluster required encryption, and this member would not comply."""
+    from raftos.encryption.key_source import SET_KEY
+    from raftos.encryption.storage import declare_plaintext
+    from raftos.node.encryption import disk_state
+
+    with _open(file) as source:
+        header = snapshots.read_header(source)
+    if plaintext:
+        declare_plaintext(Path(config.data_dir))
+    if header.requires_encryption and disk_state(config) == "undeclared":
+        raise InvalidInput(
+            f"the snapshot's cluster requires encryption at rest, but {config.name} would store its data "
+            f"unencrypted; {SET_KEY}, or allow that with --plaintext"
         )
 
 
@@ -272,6 +293,7 @@ def _convert_snapshot(
         state_format=copied(state).format,
         raw_bytes=state.stat().st_size,
         is_disputed=False,  # The new cluster has no other state.
+        requires_encryption=False,  # `adopt` has cleared it.
     )
     store = snapshots.SnapshotStore(FileStorage(work), config.cluster_id)
     try:

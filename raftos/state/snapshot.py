@@ -24,6 +24,7 @@ from raftos.levels import unknown, unreadable
 from raftos.state import db_files
 from raftos.state.clock import wall_of
 from raftos.state.digest import digest_of
+from raftos.state.domains.members import ENCRYPTION_REQUIRED
 from raftos.state.erasure import erase_removed_words
 from raftos.state.integrity import DamagedState, find_damage
 from raftos.state.space import page_usage, require_room
@@ -31,6 +32,7 @@ from raftos.state.storage import PACE_STEPS, SCAN_CACHE_KIB, connect_reader, is_
 from raftos.state.tally import enabled_level
 
 _STAMP = "SELECT applied_index, {}, revision, state_hash, format, cluster_id FROM machine"
+_IS_SET = "SELECT 1 FROM tallies WHERE name = ? AND value"
 _SYNC_BYTES = 8 * 2**20
 """The number of bytes written between fsyncs during a restore; one large fsync would stall those of the Raft
 log.
@@ -50,6 +52,7 @@ class Copied(NamedTuple):
     size_bytes: int
     is_verified: bool = False
     is_disputed: bool = False
+    requires_encryption: bool = False
 
 
 def copied(path: Path) -> Copied:
@@ -58,6 +61,7 @@ def copied(path: Path) -> Copied:
         # State files written by older versions may lack the table `clock`.
         has_clock = db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'clock'").fetchone()
         row = db.execute(_STAMP.format(wall_of("time_ms") if has_clock else "time_ms")).fetchone()
+        required = db.execute(_IS_SET, (ENCRYPTION_REQUIRED,)).fetchone()
     if row is None:
         raise sqlite3.DatabaseError("it holds no state")
     applied_index, time_ms, revision, state_hash, state_format, cluster_id = row
@@ -70,6 +74,7 @@ def copied(path: Path) -> Copied:
         format=state_format,
         cluster_id=cluster_id,
         size_bytes=size_bytes,
+        requires_encryption=required is not None,
     )
 
 

@@ -47,7 +47,7 @@ DOMAIN_FILES = (
     "default_types", "event_types", "output_types", "reference_types", "restore_types",
     "bundle_types", "copy_types", "multipart_types", "grants", "limit_types", "policy_types", "purge_types",
     "types",
-    "removal", "user_types", "rotation_types", "team_types", "memberships",
+    "disks", "removal", "user_types", "rotation_types", "team_types", "memberships",
     "stages", "rows", "principals", "records", "tree", "bucket_retention", "names", "policies", "limits",
     "creators", "activity", "rotation", "former_tokens", "users",
     "tokens", "teams", "team_tokens", "team_work",

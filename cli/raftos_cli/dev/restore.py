@@ -22,7 +22,9 @@ from raftos_cli.dev import commands as dev
 from raftos_cli.dev.location import locked_cluster, place_of
 
 
-def restore_cluster(run: Invocation, file: Path, size: int, data_dir: Path | None, *, detach: bool) -> None:
+def restore_cluster(
+    run: Invocation, file: Path, size: int, data_dir: Path | None, *, detach: bool, plaintext: bool
+) -> None:
     """Create a paused dev cluster from a snapshot, and start it as `dev start` does.
 
     Raises RaftosError. A partially restored cluster is never started.
@@ -32,7 +34,7 @@ def restore_cluster(run: Invocation, file: Path, size: int, data_dir: Path | Non
     began = time.monotonic()
     dev.interrupt_on_hangup()
     with place.exclusively(run.output.say):
-        cluster = _restore_members(run, _create(place, directory, size), file)
+        cluster = _restore_members(run, _create(place, directory, size), file, plaintext=plaintext)
         place.register(cluster)
         with announcing_context(run), dev.start_timeout(run) as timeout:
             late = startup.bring_up(cluster, None, *timeout)
@@ -54,6 +56,7 @@ def restore_backup(
     data_dir: Path | None,
     *,
     detach: bool,
+    plaintext: bool,
 ) -> None:
     """Restore the state, start the cluster and send it the file contents; resumes an interrupted restore."""
     place = place_of(run)
@@ -67,7 +70,7 @@ def restore_backup(
         else:
             cluster = _create(place, directory, size)
             cluster.record.pending_backup = backup_id
-            _restore_members(run, cluster, state_file)
+            _restore_members(run, cluster, state_file, plaintext=plaintext)
         place.register(cluster)
         with announcing_context(run), dev.start_timeout(run) as timeout:
             late = startup.bring_up(cluster, None, *timeout)
@@ -123,8 +126,9 @@ def _is_current(place: Place, directory: Path) -> bool:
         return False
 
 
-def _restore_members(run: Invocation, cluster: DevCluster, file: Path) -> DevCluster:
+def _restore_members(run: Invocation, cluster: DevCluster, file: Path, *, plaintext: bool) -> DevCluster:
     """Restore the snapshot into every member's data directory, then mark the cluster as startable."""
+    options = ["--plaintext"] if plaintext else []
     try:
         cluster.assign_ports(None)
         for member in cluster.members:
@@ -136,6 +140,7 @@ def _restore_members(run: Invocation, cluster: DevCluster, file: Path) -> DevClu
                     "--config",
                     cluster.home(member).config_file,
                     "--paused",  # A copy must not run the original's work.
+                    *options,
                 )
     except BaseException:  # Clean up after any failure, including Ctrl-C.
         cluster.purge()

@@ -77,6 +77,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
     """Whether other members or a replay of the log have confirmed its rows."""
     is_disputed: bool = False
     """Whether another member had different rows, and it is unknown which are right."""
+    requires_encryption: bool = False
+    """The state's setting, so that a restore can check it before it writes anything."""
 
 
 class Summary(msgspec.Struct, frozen=True):

@@ -383,6 +383,7 @@ class SnapshotManager:
             created_ms=time.time_ns() // 1_000_000,
             is_verified=copied.is_verified,
             is_disputed=copied.is_disputed,
+            requires_encryption=copied.requires_encryption,
         )
         self._io.work(lambda: self._write(header), self._on_written)
 

@@ -64,6 +64,7 @@ from raftos.rpc.cluster import (
 )
 from raftos.state.domains import members
 from raftos.state.domains.access import Use
+from raftos.state.domains.agents import ENCRYPTED
 from raftos.state.domains.volumes import ListVolumes, Volumes
 from raftos.state.domains.volumes.removal import require_no_volumes
 from raftos.state.tally import EVENTS_RESUMED
@@ -119,7 +120,10 @@ class MembershipService:
         await self._change(add, deadline)
         found = await self._show(deadline)
         secret = "\n".join(each.hex() for each in self._member.credentials.secrets)
-        is_encrypted = await self._member.monitor.are_all_encrypted(proof_timeout_s(deadline))
+        encryption = self._member.encryption
+        # Before its feature level, the state knows nothing about a member that runs no tasks.
+        is_encrypted = encryption.is_required or ENCRYPTED in self._member.load()
+        is_encrypted = is_encrypted or bool(encryption.encrypted_ids())
         return Joined(found.cluster, found.cluster_id, found.items, secret, is_encrypted)
 
     async def promote(self, request: Promote, _who: Identity, deadline: float) -> Changed:

@@ -39,6 +39,7 @@ from raftos.member.health.reports import (
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, Blocker, Node, Status
 from raftos.state.domains.agents import ENCRYPTED, Agent, DrainStatus
+from raftos.state.domains.members import ENCRYPTION_REQUIRED
 from raftos.state.machine import Machine
 from raftos.state.tally import SCHEDULING
 
@@ -82,6 +83,7 @@ class ClusterMonitor:
         backup_ms: Callable[[], int],
         placement: Callable[[], Awaitable[Placement | None]],
         on_verdict: Callable[[Verdict], None],
+        encrypted_ids: Callable[[], set[str]],
     ) -> None:
         self._config = config
         self._consensus = consensus
@@ -91,6 +93,7 @@ class ClusterMonitor:
         self._backup_ms = backup_ms
         self.placement = placement
         self._on_verdict = on_verdict
+        self._encrypted_ids = encrypted_ids
         self._last_comparison = StateComparison({}, {})
         self.lag_tracker = LagTracker(config)
         self._suspect_handler: Handler | None = None
@@ -141,16 +144,6 @@ class ClusterMonitor:
             return None  # Whatever the cause, the caller lists the member as unreachable.
         half_ms = int((time.monotonic() - sent_s) * 500) + 1
         return Reading(report, report.wall_ms - sent_ms - half_ms, half_ms)
-
-    async def are_all_encrypted(self, timeout_s: float) -> bool:
-        """Return whether every member that responds in time is encrypted at rest.
-
-        The labels in the state would not do, because a member that runs no tasks has none.
-        """
-        if ENCRYPTED not in self._report().load:
-            return False
-        readings = await self.readings(timeout_s)
-        return all(ENCRYPTED in reading.report.load for reading in readings.values())
 
     def stores(self, own_store: StoreReport | None) -> dict[str, StoreReport]:
         """On the leader, return the chunk store reports from the last poll, by member id."""
@@ -230,6 +223,7 @@ class ClusterMonitor:
             rotation=rotation,
             restore=self._restore_state(reports),
             bad_replicas=_bad_replicas(stores.values()) if stores else None,
+            encryption_required=bool(self._machine.tallies.get(ENCRYPTION_REQUIRED)),
         )
 
     def _restore_state(self, reports: Mapping[str, Report]) -> str | None:
@@ -318,7 +312,7 @@ class ClusterMonitor:
             level=record.level if record else None,
         )
         if report is None:
-            return view
+            return msgspec.structs.replace(view, encrypted=member_id in self._encrypted_ids() or None)
         return msgspec.structs.replace(
             view,
             state="alive",

@@ -33,7 +33,12 @@ from raftos.api.server import Port, Server
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.config import Config, Start, Voter
-from raftos.encryption.storage import require_encrypted, will_encrypt
+from raftos.encryption.storage import (
+    declare_plaintext,
+    is_declared_plaintext,
+    require_encrypted,
+    will_encrypt,
+)
 from raftos.errors import REJOIN_ADVICE, Busy, Conflict, NotEnabled, RaftosError, StartupError
 from raftos.host.rejoin import retire
 from raftos.host.retained import peers_of
@@ -107,6 +112,8 @@ async def _search(start: Start, secrets: Sequence[bytes], folder: Folder, port: 
     if folder.must_rejoin:
         folder.set_aside()
     folder.record_seeds()
+    if start.plaintext:
+        declare_plaintext(folder.data)
     config = folder.config()
     # The other empty seeds take part in a restore by joining the first.
     should_restore = config is not None or start.advertise == start.seeds[0]
@@ -194,7 +201,7 @@ class Bootstrapper:
             restores=start.restore is not None,
             may_bootstrap=start.may_bootstrap,
             encrypted=will_encrypt(self._folder.data),
-            allows_plaintext=start.plaintext,
+            allows_plaintext=is_declared_plaintext(self._folder.data),
         )
 
     async def close(self) -> None:
@@ -250,9 +257,7 @@ class Bootstrapper:
 
             self._wait(f"it is restoring the state from {restore.target}")
             config = self._folder.new_config(cluster, cluster_id, self._own_id, voters, joined=False)
-            await asyncio.to_thread(
-                restore_state, restore, self._folder, config, plaintext=self._start.plaintext
-            )
+            await asyncio.to_thread(restore_state, restore, self._folder, config)
         return self._folder.save_membership(cluster, cluster_id, voters, joined=False)
 
     def _wait(self, reason: str) -> None:
@@ -295,7 +300,7 @@ class Bootstrapper:
             return None
         finally:
             await core.close()
-        if joined.encrypted and not self._start.plaintext:
+        if joined.encrypted:
             require_encrypted(self._folder.data, self._start.name)
         others = peers_of(joined, self._own_id)
         return self._folder.save_membership(joined.cluster, joined.cluster_id, others, joined=True)

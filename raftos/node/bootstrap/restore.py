@@ -29,10 +29,10 @@ from raftos.client.plaintext import reject_plaintext_restore
 from raftos.common.backoff import backoff
 from raftos.config import Config, Restore
 from raftos.encryption.key_source import SET_KEY
-from raftos.encryption.storage import will_encrypt
 from raftos.errors import InvalidInput, NotReady, RaftosError, StartupError
 from raftos.node import offline
 from raftos.node.bootstrap.folder import Folder
+from raftos.node.encryption import disk_state
 from raftos.rpc.cluster import MEMBERS, ShowMembers
 
 CALL_S = 60.0
@@ -43,14 +43,14 @@ _NOT_JOINED = "some seeds have not joined yet"
 _log = structlog.get_logger(__name__)
 
 
-def restore_state(restore: Restore, folder: Folder, config: Config, *, plaintext: bool) -> None:
+def restore_state(restore: Restore, folder: Folder, config: Config) -> None:
     """Fill the data directory of the member that `config` will be. Raises RaftosError."""
     repository = Repository(open_target(restore.target), read_passphrase(restore.passphrase_file))
     if restore.backup_id is None and (problem := repository.ambiguity()):
         raise InvalidInput(f"{problem}; choose one with --restore-id")
     try:
         with repository.pinned(restore.backup_id) as manifest, tempfile.TemporaryFile() as state:
-            if not (plaintext or will_encrypt(folder.data)):
+            if disk_state(config) == "undeclared":  # Before the state is extracted into TMPDIR.
                 reject_plaintext_restore(manifest.backup, config.name, f"{SET_KEY} on every seed")
             backup = export_state(repository, manifest.backup.id, state)
             state.flush()

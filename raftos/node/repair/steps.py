@@ -24,7 +24,7 @@ from raftos.client.core import Core
 from raftos.common.durable import make_folder
 from raftos.config import load, save
 from raftos.consensus.journal.errors import LogLost
-from raftos.encryption.storage import locked, will_encrypt
+from raftos.encryption.storage import locked
 from raftos.errors import Busy, Conflict, NotFound, RaftosError, StartupError, Unavailable
 from raftos.host import retained
 from raftos.host.rejoin import retire
@@ -127,12 +127,6 @@ class Repairer:
                 new_id, config.name, config.effective_peer_address, config.effective_endpoint, repair.role
             )
             joined = await _retry(lambda: core.ask(JOIN, join))
-        # A member that lost its whole directory may have been encrypted, and lost its keyring too.
-        if joined.encrypted and not will_encrypt(data) and not (data / retained.CHUNKS).exists():
-            raise StartupError(
-                f"the cluster is encrypted at rest, but {config.name} would store its data unencrypted "
-                "(run `raftos encryption enable`, or rejoin with --plaintext)"
-            )
         retained.keep_damaged(data, retained.MEMBERSHIP, repair.label)
         retained.keep_storage_id(stored, data)
         retained.update_seat(file, new_id)

@@ -68,4 +68,5 @@ ACTIONS: tuple[str | Callable[[sqlite3.Connection], None], ...] = (
     "CREATE TABLE old_defaults (principal TEXT PRIMARY KEY) STRICT, WITHOUT ROWID",
     "CREATE TABLE withheld_rooms (name TEXT PRIMARY KEY) STRICT, WITHOUT ROWID",
     _keep_access,
+    "CREATE TABLE member_disks (id TEXT PRIMARY KEY, disk TEXT NOT NULL) STRICT, WITHOUT ROWID",
 )

@@ -37,7 +37,8 @@ def test_copies_of_an_encrypted_cluster_are_plaintext_only_on_request(image, tmp
             assert "--plaintext" in cli(*command, code=2)
             assert not list(tmp_path.glob(f"{command[2].name}*"))
             cli(*command, "--plaintext")
-        assert "not encrypted" in cli("backup", "create", tmp_path / "plain")
+        assert "--plaintext" in cli("backup", "create", tmp_path / "plain", code=2)
+        assert "not encrypted" in cli("backup", "create", tmp_path / "plain", "--plaintext")
         phrase = ("--passphrase-file", key_file(tmp_path, "2"))
         assert "added, encrypted" in cli("backup", "create", tmp_path / "locked", "--new-target", *phrase)
 
@@ -212,26 +213,42 @@ def test_member_that_lost_its_data_and_keyring_needs_the_key(third_seed, image, 
         apply_remedy("key", starting, tmp_path)
         with started(folder, *third_seed):
             old_id = wait_until_third_votes(is_encrypted=True)
-            cli("kv", "put", "key", "value")
+            cli("kv", "put", "key", MARKERS["value"])
     for entry in [each for pattern in lost for each in folder.glob(pattern)]:
         shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
     command = [Path(sys.executable).with_name("raftos"), "start", "--data-dir", folder, *third_seed]
     for _ in range(2):  # As a service manager restarts it.
         done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60)
         assert "would store its data unencrypted" in done.stderr
-    assert not list(folder.glob("data/state"))
+    assert subprocess.run(["grep", "-rq", MARKERS["value"], folder], check=False).returncode == 1
     if "raftos encryption enable" in done.stderr:
         cli("encryption", "enable", "--key-file", key_file(tmp_path), "--data-dir", folder)
     with started(folder, *third_seed, *apply_remedy("key", monkeypatch, tmp_path)):
         assert wait_until_third_votes(is_encrypted=True) != old_id
 
 
-def test_plaintext_member_can_be_encrypted_after_its_rejoin_was_rejected(third_seed, image, tmp_path):
+def test_plaintext_member_rejoins_and_can_be_encrypted(third_seed, image, tmp_path):
     folder = image.folder / "third"
     with started(folder, *third_seed, "--plaintext"):
         wait_until_third_votes(is_encrypted=False)
         with Client(timeout_s=30) as client:
             client.files.put("/file", b"content")
+    cli("start", "--rejoin", "--offline", "--data-dir", folder)
+    with started(folder, *third_seed):
+        wait_until_third_votes(is_encrypted=False)
+    cli("encryption", "enable", "--key-file", key_file(tmp_path), "--data-dir", folder)
+    with started(folder, *third_seed):
+        wait_until_third_votes(is_encrypted=True)
+    assert not (folder / "data.plaintext").exists()
+
+
+def test_member_can_be_encrypted_after_its_rejoin_was_rejected(third_seed, image, tmp_path):
+    folder = image.folder / "third"
+    with started(folder, *third_seed, "--plaintext"):
+        wait_until_third_votes(is_encrypted=False)
+        with Client(timeout_s=30) as client:
+            client.files.put("/file", b"content")
+    (folder / "data.plaintext").unlink()
     cli("start", "--rejoin", "--offline", "--data-dir", folder)
     command = [Path(sys.executable).with_name("raftos"), "start", "--data-dir", folder, *third_seed]
     assert subprocess.run(command, check=False, timeout=90).returncode == 1
@@ -281,7 +298,9 @@ def test_restore_by_hand_is_plaintext_only_on_request(backup, image, tmp_path, m
     cli("backup", "restore", backup, "--state-file", state, "--plaintext")
     init()
     home = Home(image.folder / "new" / "member")
-    cli("snapshot", "restore", state, "--config", home.config_file)
+    restore = ["snapshot", "restore", state, "--config", home.config_file]
+    assert "--plaintext" in cli(*restore, code=2)
+    cli(*restore, "--plaintext")
     contents = ["backup", "restore", backup, "--contents-only"]
     with started(home.folder):
         wait_ready()

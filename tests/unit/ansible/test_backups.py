@@ -118,6 +118,7 @@ def test_plaintext_must_be_declared():
     fleet.extra["raftos_backup"]["plaintext"] = True
     [stage] = (each for each in fleet.plan().stages if each.action == "back_up")
     assert stage.arguments["db2"]["is_plaintext"]
+    assert "backup create --plaintext $" in str([each.arguments for each in fleet.plan().stages])
 
 
 def test_refusal_of_plaintext_names_the_key(monkeypatch):

@@ -295,6 +295,7 @@ def test_status_lists_unreachable_voters_with_null_values(tmp_path: Path) -> Non
             "rotation",
             "restore",
             "bad_replicas",
+            "encryption_required",
         ]
         assert [(each["kind"], each["node"]) for each in status["blockers"]] == [("member", "n3")]
         assert [alarm["alarm"] for alarm in status["alarms"]] == ["NO_SPARE"]
@@ -403,6 +404,7 @@ def test_internal_commands_are_not_exposed(tmp_path: Path) -> None:
     assert internal == {
         "authority.link", "authority.report", "replicated.trim",
         "members.announce", "members.register", "members.mark", "members.forget", "cluster.enable",
+        "members.record_disk",
         "kv.expire", "kv.move_values", "chat.trim", "chat.index", "chat.sweep",
         "secrets.store", "secrets.reencrypt", "secrets.wrap_key", "secrets.add_key", "secrets.drop_keys",
         "secrets.wrap_output_key", "secrets.drop_output_key",

@@ -54,6 +54,7 @@ def test_status_json_lists_endpoints_as_unreachable(raftos: Raftos, dead_context
         "rotation",
         "restore",
         "bad_replicas",
+        "encryption_required",
     }
     assert [(node["state"], node["endpoint"]) for node in value["nodes"]] == [("unreachable", dead_context)]
     assert json.loads(shown.stderr)["error"]["code"] == "unreachable"

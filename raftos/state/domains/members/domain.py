@@ -6,14 +6,16 @@ import sqlite3
 from collections.abc import Iterator
 
 from raftos.errors import InvalidInput, NotFound
-from raftos.levels import FIRST_LEVEL
+from raftos.levels import FIRST_LEVEL, REQUIRED_ENCRYPTION_SINCE
 from raftos.state.clock import wall_of
 from raftos.state.command import MAX_ROWS, Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.authority.domain import start_record
+from raftos.state.domains.members import disks
 from raftos.state.domains.members.types import (
     ANSWERS,
+    ENCRYPTION_REQUIRED,
     MAX_MEMBERS,
     MAX_REMOVED,
     Announce,
@@ -29,11 +31,12 @@ from raftos.state.domains.members.types import (
     MemberRegistered,
     MemberRemoved,
     Members,
+    RecordDisk,
     Register,
     RemovedMember,
     RemovedMembers,
 )
-from raftos.state.tally import CLUSTER_LEVEL
+from raftos.state.tally import CLUSTER_LEVEL, Tally
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS members (
@@ -155,6 +158,7 @@ def apply_forget(db: sqlite3.Connection, command: Forget, context: Context) -> R
         return Ok(RemovedMember(*removed))
     (name,) = db.execute(_NAME, (command.id,)).fetchone() or ("",)
     db.execute(_DELETE, (command.id,))
+    disks.forget(db, command.id, context)
     db.execute(_ADD_REMOVED, (command.id, name, context.time_ms))
     db.execute(_TRIM_REMOVED, (MAX_REMOVED,))
     context.emit(MemberRemoved(command.id, name))
@@ -214,6 +218,7 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
             ).validate()
         except InvalidInput as error:
             yield f"{member.id!r}: {error.message}"
+    yield from disks.check(db)
     (removed,) = db.execute("SELECT COUNT(*) FROM members_removed").fetchone()
     if removed > MAX_REMOVED:
         yield f"{removed} removed members are stored, more than {MAX_REMOVED}"
@@ -227,9 +232,12 @@ DOMAIN = Domain(
         Register: apply_register,
         Mark: apply_mark,
         Forget: apply_forget,
+        RecordDisk: disks.apply_record,
     },
     queries={List: list_members, Get: get, ListRemoved: list_removed},
     answers=ANSWERS,
     events=(MemberAnnounced, MemberRegistered, MemberMarked, MemberRemoved),
+    tallies={ENCRYPTION_REQUIRED: Tally(since=REQUIRED_ENCRYPTION_SINCE)},
+    on_adopt=disks.on_adopt,
     check=check,
 )

@@ -31,7 +31,7 @@ from typing import Annotated, ClassVar, Literal
 import msgspec
 
 from raftos.errors import InvalidInput, TooLarge
-from raftos.levels import FIRST_LEVEL
+from raftos.levels import FIRST_LEVEL, REQUIRED_ENCRYPTION_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
 from raftos.state.limits import check_number
@@ -42,6 +42,11 @@ MAX_REMOVED = 1_000
 MAX_MEMBERS = MAX_ROWS
 """The maximum number of recorded members, including those that were announced but never joined."""
 
+ENCRYPTION_REQUIRED = "members.encryption_required"
+"""The tally that is 1 once members must be encrypted at rest or declared plaintext (`disks.py`)."""
+
+DiskState = Literal["encrypted", "plaintext", "undeclared"]
+"""A member's data directory. The last two are not encrypted, and `plaintext` is so by declaration."""
 Marking = Literal["alive", "down"]
 State = Literal["joining", "alive", "down"]
 Id = Annotated[
@@ -152,6 +157,20 @@ class Forget(Command, frozen=True, tag="members.forget"):
         _check_text("id", self.id, 1)
 
 
+class RecordDisk(Command, frozen=True, tag="members.record_disk"):
+    """Record whether a member is encrypted at rest. Each member proposes it after its registration."""
+
+    internal: ClassVar[bool] = True
+    since: ClassVar[int] = REQUIRED_ENCRYPTION_SINCE
+
+    id: Id
+    disk: Annotated[DiskState, described("The state of its data directory.")]
+    is_encrypted_founder: Annotated[bool, described("Whether it created the cluster with a key.")] = False
+
+    def validate(self) -> None:
+        _check_text("id", self.id, 1)
+
+
 # Queries that read current and removed members
 
 
@@ -205,6 +224,12 @@ class Marked(msgspec.Struct, frozen=True):
     revision: int
 
 
+class DiskRecorded(msgspec.Struct, frozen=True):
+    """Whether the cluster now requires encryption at rest."""
+
+    is_required: bool
+
+
 class RemovedMember(msgspec.Struct, frozen=True):
     """A removed member: its id, its last name (empty if unknown), and the time of removal."""
 
@@ -250,6 +275,7 @@ ANSWERS: Answers = {
     Register: Member,
     Mark: Marked,
     Forget: RemovedMember,
+    RecordDisk: DiskRecorded,
     List: Members,
     Get: Member,
     ListRemoved: RemovedMembers,

@@ -27,7 +27,7 @@ Environment=RAFTOS_SECRET_FILE=/etc/raftos/secret TMPDIR=/var/tmp
 EnvironmentFile={member_settings}
 EnvironmentFile={backup_settings}
 # The second command runs only if the first succeeds.
-ExecStart={program} backup create ${{BACKUP_TARGET}}
+ExecStart={program} backup create {create_options}${{BACKUP_TARGET}}
 ExecStart={program} backup prune {prune_options} ${{BACKUP_TARGET}}
 LimitCORE=0
 """
@@ -51,6 +51,7 @@ def timer_files(backup: Backup, facts: Facts) -> dict[str, str]:
         member_settings=SETTINGS_FILES["member"],
         backup_settings=BACKUP_SETTINGS_FILE,
         program=f"{BUILDS_DIR}/current/bin/raftos",
+        create_options="--plaintext " if backup.is_plaintext else "",
         prune_options=" ".join(backup.prune_options),
     )
     return {
