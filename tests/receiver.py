@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import ssl
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -15,10 +16,13 @@ HANG = 0
 
 
 class Receiver(ThreadingHTTPServer):
-    def __init__(self) -> None:
+    def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
-        self.webhook = f"http://127.0.0.1:{self.server_port}/hook/{SECRET}?a=b"
-        self.heartbeat_url = f"http://127.0.0.1:{self.server_port}/ping/{SECRET}"
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
+        origin = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}"
+        self.webhook = f"{origin}/hook/{SECRET}?a=b"
+        self.heartbeat_url = f"{origin}/ping/{SECRET}"
         self.status = 200
         self.requests = []
         """The method, path and headers of every request."""
@@ -58,8 +62,8 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def receiving() -> Iterator[Receiver]:
-    with Receiver() as receiver:
+def receiving(tls: ssl.SSLContext | None = None) -> Iterator[Receiver]:
+    with Receiver(tls) as receiver:
         thread = threading.Thread(target=receiver.serve_forever, args=(0.02,))
         thread.start()
         try:

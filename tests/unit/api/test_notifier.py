@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import ssl
 
 import pytest
 from msgspec.structs import force_setattr, replace
@@ -11,6 +12,7 @@ from raftos.member.health.notify import changes, notifier
 from raftos.member.health.notify import receiver as receiver_module
 from raftos.member.health.notify.notifier import AlarmNotifier
 from raftos.member.health.notify.receiver import Receiver
+from tests.company_ca import CompanyCa
 from tests.receiver import HANG, SECRET, receiving
 from tests.unit.api.harness import Api
 
@@ -23,6 +25,7 @@ def receiver(monkeypatch):
     monkeypatch.setattr(changes, "NO_QUORUM_HOLD_S", 0)
     monkeypatch.setattr(changes, "STAGGER_S", 0)
     monkeypatch.setattr(notifier, "CHECK_S", 0)
+    monkeypatch.setattr(notifier, "SHARE_S", 0)
     with receiving() as receiver:
         yield receiver
 
@@ -51,6 +54,21 @@ async def test_only_one_member_sends_and_the_others_learn_of_it(tmp_path, receiv
         await run_rounds(senders["n1"], senders["n2"])
         assert [(each["alarm"], each["member"]) for each in receiver.messages] == [("NO_SPARE", "n1")]
         assert list(senders["n2"]._tracker.sent) == [("NO_SPARE", None)]
+
+
+async def test_connected_members_without_a_quorum_send_one_message(tmp_path, receiver):
+    async with Api(tmp_path, names=["n1", "n2", "n3", "n4", "n5"]) as api:
+        senders = notifiers(api, receiver.webhook)
+        for name in ("n3", "n4", "n5"):
+            api.cluster.cut(f"id-{name}")
+        api.cluster.elect(None)
+        await run_rounds(senders["n1"], senders["n2"])
+        assert receiver.statuses("NO_QUORUM") == ["began"]
+        for name in ("n3", "n4"):
+            api.cluster.heal(f"id-{name}")
+        await api.members["n3"].monitor.receive()
+        await run_rounds(senders["n3"], senders["n1"], senders["n2"])
+        assert receiver.statuses("NO_QUORUM") == ["began", "ended"]
 
 
 async def test_failed_message_is_retried_and_finally_dropped(tmp_path, receiver, monkeypatch):
@@ -102,6 +120,20 @@ async def test_connection_errors_do_not_name_the_host(receiver):
         address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
         assert await Receiver("heartbeat_url", f"http://{address}").send() == "the response is not HTTP"
         assert "TLS" in await Receiver("heartbeat_url", f"https://{address}").send()
+
+
+async def test_https_receiver_must_have_a_trusted_certificate_for_its_name(tmp_path, monkeypatch):
+    authority = CompanyCa(tmp_path)
+    authority.issue("localhost")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(authority.certificate_file, authority.key_file)
+    with receiving(context) as receiver:
+        by_name = receiver.webhook.replace("127.0.0.1", "localhost")
+        assert "certificate" in await Receiver("alarm_webhook", by_name).send(b"{}")
+        monkeypatch.setenv("SSL_CERT_FILE", str(authority.root_file))
+        assert "certificate" in await Receiver("alarm_webhook", receiver.webhook).send(b"{}")
+        assert await Receiver("alarm_webhook", by_name).send(b"{}") is None
+        assert receiver.messages == [{}]
 
 
 async def test_login_in_the_url_is_sent_as_a_header(receiver):
