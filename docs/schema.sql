@@ -509,6 +509,25 @@ CREATE TABLE output_keys (  -- level 9
     PRIMARY KEY (id, fingerprint)
 ) STRICT, WITHOUT ROWID;
 
+CREATE TABLE pipeline_items (  -- level 14
+    pipeline INTEGER NOT NULL,
+    item TEXT NOT NULL,
+    record BLOB NOT NULL,
+    PRIMARY KEY (pipeline, item)
+) STRICT, WITHOUT ROWID;
+
+CREATE TABLE pipelines (  -- level 14
+    id INTEGER PRIMARY KEY,
+    folder INTEGER NOT NULL,
+    owner INTEGER NOT NULL,
+    name TEXT NOT NULL,
+    check_ms INTEGER NOT NULL,
+    checked_item TEXT,
+    pipeline BLOB NOT NULL
+) STRICT;
+CREATE UNIQUE INDEX pipelines_by_name ON pipelines (folder, owner, name);  -- level 14
+CREATE INDEX pipelines_due ON pipelines (check_ms);  -- level 14
+
 CREATE TABLE policies (  -- level 4
     name TEXT PRIMARY KEY,
     body BLOB NOT NULL
@@ -621,6 +640,20 @@ CREATE TABLE requests (
     time_ms INTEGER NOT NULL,
     ids BLOB NOT NULL,
     results BLOB NOT NULL
+) STRICT;
+
+CREATE TABLE result_origins (  -- level 14
+    content INTEGER NOT NULL,
+    file INTEGER NOT NULL,
+    run INTEGER NOT NULL,
+    origin BLOB NOT NULL,
+    PRIMARY KEY (content, file)
+) STRICT, WITHOUT ROWID;
+
+CREATE TABLE result_runs (  -- level 14
+    id INTEGER PRIMARY KEY,
+    refs INTEGER NOT NULL,
+    run BLOB NOT NULL
 ) STRICT;
 
 CREATE TABLE revoked_principals (  -- level 4

@@ -23,6 +23,6 @@ async def send_typed(send: Callable[[WithSpec], Awaitable[Value]], command: With
     try:
         return await send(command)
     except NotEnabled:
-        if command.spec.job is None:
+        if command.spec.job is None or command.spec.job.updates:
             raise
     return await send(replace(command, spec=replace(command.spec, job=None)))

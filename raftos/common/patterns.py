@@ -12,6 +12,7 @@
 from __future__ import annotations
 
 import os
+import posixpath
 import re
 import string
 from collections.abc import Callable, Iterable, Sequence
@@ -26,6 +27,7 @@ from raftos.errors import InvalidInput
 GLOBSTAR = "**"
 
 _WILDCARD = re.compile(r"[*?\[]")
+_SPECIAL = re.compile(r"[*?\[\\]")
 _NAMED = r"\[:[^\]]*:\]|\[=.=\]|\[\..\.\]"
 _TOKEN = re.compile(rf"\\.|\[[!^]?+\]?+(?:{_NAMED}|\\.|[^\]])*+\]|.", re.DOTALL)
 _CHARACTER = r"(?:\[[=.](?=.[=.]\])|\\)?(.)(?:(?<=\[[=.].)[=.]\])?"
@@ -66,6 +68,17 @@ Entry = TypeVar("Entry", bound=Named)
 
 def has_wildcard(text: str) -> bool:
     return _WILDCARD.search(text) is not None
+
+
+def literal_prefix(pattern: str) -> str:
+    """Return the text with which every match begins."""
+    return _SPECIAL.split(pattern, maxsplit=1)[0]
+
+
+def literal_folder(pattern: str) -> str:
+    """Return the absolute path in which all matches are, or which is the only match."""
+    prefix = literal_prefix(pattern)
+    return pattern if prefix == pattern else posixpath.dirname(prefix)
 
 
 def expand(

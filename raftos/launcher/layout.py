@@ -169,7 +169,7 @@ class Manifest(TypedDict):
     stored_names: NotRequired[list[str]]
     """The stored paths and the pattern as they were given."""
     output_to: NotRequired[str]
-    """For `run --reuse`, which cannot read it from the spec."""
+    """The launcher then fails a task whose only results are in its working directory."""
     reused: NotRequired[str]
     """The hash of the record of `run --reuse`. Only clients read it."""
 

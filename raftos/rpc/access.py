@@ -144,6 +144,7 @@ class Myself(msgspec.Struct, frozen=True):
     cluster_id: Annotated[str, described("Tells apart clusters with the same name.")] = ""
     teams: list[TeamMembership] = []
     works_as: Annotated[str, described("For a team's token or task: the team, which owns all its work.")] = ""
+    principal: Annotated[str, described("`user:NAME`, `team:NAME`, `token:ID` or `cluster`.")] = ""
 
 
 PASSWORD_CHECK_S = 5.0

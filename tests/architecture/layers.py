@@ -82,8 +82,10 @@ MAY_IMPORT = {
     "scheduler.services.controller": {
         "common.timers", "scheduler", "probes", "member", "rpc", "state", "errors",
     },
-    "scheduler.triggers": {"common.cron", "launcher.layout", "member", "rpc", "state", "levels", "errors"},
-    "member.handlers.trigger_sources": {"common.cron", "member", "state", "errors"},
+    "scheduler.triggers": {
+        "common.cron", "common.patterns", "launcher.layout", "member", "rpc", "state", "levels", "errors",
+    },
+    "member.handlers.trigger_sources": {"common.cron", "common.patterns", "member", "state", "errors"},
     "scheduler.add_ons": {"scheduler", "member", "rpc", "state", "levels"},
     "scheduler.secrets": {"scheduler", "member", "state", "errors"},
     "scheduler.loop": {
@@ -98,7 +100,7 @@ MAY_IMPORT = {
         "common.timers", "member.health.monitor", "member.health.alarms", "member.health.reports",
         "member.handlers.trigger_sources", "member.requests.proposer", "member.requests.batcher",
         "member.health.quarantine", "member.handlers.beacons", "member.admission", "launcher.layout",
-        "launcher.proofs", "member.health.notify",
+        "launcher.proofs", "member.health.notify", "common.patterns",
         "ledger", "security.keys", "security.passwords", "security.jwt", "consensus", "state", "rpc",
         "levels", "config", "errors", "common.system", "member.health.maintenance", "security.certificates",
         "security.throttle",

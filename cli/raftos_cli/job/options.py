@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftos_cli.common.base import DeferredOptions, Parsed, WholeNumber
+from raftos_cli.fs.paths import remote_paths
 
 if TYPE_CHECKING:
     from raftos.client.fanout import FanOut
@@ -34,7 +35,14 @@ def _flag(option: Option) -> click.Parameter:
     elif callable(option.parse) and option.parse is not str:
         value_type = Parsed(option.parse)
     is_list = option.shape == "list"
-    return click.Option(names, type=value_type, multiple=is_list, metavar=option.metavar, help=option.help)
+    return click.Option(
+        names,
+        type=value_type,
+        multiple=is_list,
+        metavar=option.metavar,
+        help=option.help,
+        shell_complete=remote_paths if option.name == "each-file" else None,
+    )
 
 
 def _deferred(name: str | None, kind: Kind = "task") -> Callable[[Callback], Callback]:

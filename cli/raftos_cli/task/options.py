@@ -11,7 +11,8 @@ import click
 from raftos.errors import InvalidInput
 from raftos_cli.common.base import DeferredOptions, Parsed, Text, parsers
 from raftos_cli.common.env_file import ENV_FILE, read_env_files
-from raftos_cli.common.names import nodes
+from raftos_cli.common.names import nodes, room_names
+from raftos_cli.fs.paths import remote_paths
 from raftos_cli.task.items import read_items
 
 if TYPE_CHECKING:
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
 
 Callback = Callable[..., Any]
 
+_COMPLETIONS = {"NODE": nodes, "ROOM": room_names, "FOLDER": remote_paths}
 TEMPLATE_OPTIONS = ("quote", "placeholders", "replace")
 
 _ITEM_OPTIONS = (
@@ -72,7 +74,7 @@ def _flag(option: Option) -> click.Parameter:
         multiple=option.shape != "one",
         metavar=option.metavar,
         help=option.help,
-        shell_complete=nodes if option.metavar == "NODE" else None,
+        shell_complete=_COMPLETIONS.get(option.metavar or ""),
     )
 
 

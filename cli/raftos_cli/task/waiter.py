@@ -57,7 +57,7 @@ def wait_and_print(run: Invocation, client: Client, id: str, *, may_retry: bool)
 
 
 def _report(run: Invocation, task: TaskDetail, reasons: set[str], *, is_array: bool) -> None:
-    """Print why a task waits, or that a task of an array has failed."""
+    """Print why a task waits, that a task of an array has failed, or what became of its outputs."""
     if task.waits_for and not (
         task.state == "running" and waits.kind_of(task.waits_for) is waits.WaitKind.CAPACITY
     ):
@@ -70,6 +70,8 @@ def _report(run: Invocation, task: TaskDetail, reasons: set[str], *, is_array: b
             )
     elif task.state == "failed" and is_array:
         run.report(RaftosError(outcome_line(task)))
+    elif task.output_note:
+        (run.output.warn if task.output_note == "superseded" else run.output.say)(outcome_line(task))
 
 
 def _task_code(run: Invocation, done: TaskDetail) -> int:

@@ -43,6 +43,7 @@ name_argument = click.argument("name", type=Text(), shell_complete=trigger_names
     examples="""
         raftos trigger add report --cron @daily --zone Asia/Tokyo --script report.py
         raftos trigger add load --event files.written --prefix /inbox/ -- /opt/load
+        raftos trigger add up --watch --each-file '/in/*' --output-to /out -- ./f {}
         raftos trigger add nightly --cron @daily --flow nightly.toml
         raftos trigger add page --alarm TRIGGER_FAILED -- /opt/notify
     """,

@@ -42,7 +42,7 @@ def print_trigger(trigger: TriggerDetail, steps: Sequence[TriggerStep]) -> None:
         "when": str(trigger.source),
         "next": _time(trigger, trigger.next_ms),
         "succeeded": _time(trigger, trigger.succeeded_ms),
-        "overlap": trigger.overlap,
+        "overlap": None if trigger.source.watch else trigger.overlap,
         "catch-up": trigger.source.cron and trigger.source.catch_up,
         **_work_facts(trigger, steps),
         "output to": trigger.spec.output_to,
@@ -78,6 +78,7 @@ def _work_facts(trigger: TriggerDetail, steps: Sequence[TriggerStep]) -> dict[st
         "command": shlex.join(array.command),
         "each file": array.each_file,
         "inputs": " ".join(array.inputs),
+        "update": "only the items that are out of date" if array.update else None,
     }
 
 

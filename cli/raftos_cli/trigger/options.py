@@ -23,6 +23,7 @@ _OPTIONS = (
     click.option("--event", type=Text(), metavar="TOPIC", help="Fire on events, like kv or files.written."),
     click.option("--prefix", type=Text(), metavar="TEXT", help="Only events for this key or path prefix."),
     click.option("--alarm", type=Text(), metavar="NAME", help="Fire when this alarm is raised."),
+    click.option("--watch", is_flag=True, help="Keep --output-to up to date with the files of --each-file."),
     click.option(
         "--overlap",
         type=click.Choice(["skip", "queue", "allow"]),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Protocol
 
@@ -25,7 +25,7 @@ class Found(msgspec.Struct, frozen=True):
 class RemoteFiles(Protocol):
     async def status(self, path: str, *, stale: bool = False) -> Status: ...
 
-    async def log(self, path: str) -> list[Kept]: ...
+    async def log(self, path: str) -> Sequence[Kept]: ...
 
     async def mkdir(self, path: str) -> Status: ...
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import glob
 import graphlib
-import hashlib
 import os
 import re
 from collections.abc import Iterator
@@ -18,6 +17,7 @@ from msgspec import Meta
 from raftos.client.flows.records import STEP_NAME, Manifest, PlannedStep
 from raftos.client.jobs.package import Package
 from raftos.client.jobs.project import Project
+from raftos.client.jobs.recipes import local_inputs, packaged_recipe
 from raftos.client.jobs.submission import task_arguments, with_local_state
 from raftos.client.options.keys import command_of, match_keys, parse_value, texts_of, words_of
 from raftos.client.options.spec import build_spec, finished
@@ -28,6 +28,7 @@ from raftos.common.textinput import read_text
 from raftos.errors import InvalidInput
 from raftos.launcher.layout import STEPS_FOLDER
 from raftos.state.domains.tasks import spec
+from raftos.state.domains.tasks.pipeline_types import digest_of
 from raftos.state.domains.tasks.types import MAX_NAME_BYTES, Submit
 
 MAX_STEPS = 1_000
@@ -36,7 +37,7 @@ MAX_FILE_BYTES = 4 << 20
 
 Seconds = Annotated[float, Meta(ge=0.001, le=spec.MAX_TIME_MS // 1000)]
 _OPTIONS = {option.name: option for option in options_of("flow")}
-_JOB_OPTIONS = {option.name: option for option in JOB_OPTIONS}
+_JOB_OPTIONS = {option.name: option for option in JOB_OPTIONS if "flow" in option.kinds}
 _NUMERIC_KEYS: dict[str, tuple[str, Any, str]] = {
     "memory-mib": ("memory", int, "MiB"),
     "time-limit-s": ("time-limit", Seconds, ""),
@@ -150,7 +151,8 @@ def plan_step(name: str, step: Step, package: Package, folder: str, *, is_schedu
     relevant = {key: value for key, value in arguments.items() if key not in {*_PLACEMENT, "argv", "items"}}
     if package.mentions("RAFTOS_TASK_COUNT"):
         relevant["count"] = count
-    digest = digest_of(package.shared_digest(), package.command, relevant, sorted(step.after), step.source)
+    recipe = packaged_recipe(package, arguments)
+    digest = digest_of(recipe, relevant, sorted(step.after), step.source)
     if not is_scheduled:
         arguments = with_local_state(arguments, package)
     if step.source:
@@ -164,11 +166,13 @@ def plan_step(name: str, step: Step, package: Package, folder: str, *, is_schedu
             source=step.source,
             template=tuple(package.command),
             stored=package.stored,
+            script_sha256=package.script_sha256,
         )
     uses_index = package.mentions("RAFTOS_TASK_INDEX")
+    local = local_inputs(package)
+    listed = () if package.stored and package.stored.each_file else package.items or ()
     items = tuple(
-        digest_of(item, package.item_inputs.get(item), at if uses_index else None)
-        for at, item in enumerate(package.items or ())
+        digest_of(item, local.get(item), at if uses_index else None) for at, item in enumerate(listed)
     )
     return PlannedStep(
         name,
@@ -178,11 +182,10 @@ def plan_step(name: str, step: Step, package: Package, folder: str, *, is_schedu
         digest=digest,
         item_digests=items,
         stored=package.stored,
+        updates=package.updates,
+        script_sha256=package.script_sha256,
+        recipe=recipe,
     )
-
-
-def digest_of(*values: object) -> str:
-    return hashlib.sha256(msgspec.json.encode(values, order="sorted")).hexdigest()[:32]
 
 
 def _ordered_steps(tables: object, shared: dict[str, Any]) -> dict[str, Step]:

@@ -13,10 +13,11 @@ from raftos.client.flows.records import Manifest, PlannedStep
 from raftos.errors import NotFound
 from raftos.launcher import layout
 from raftos.state.domains.tasks.job_commands import program_in
-from raftos.state.domains.triggers import VARIABLE_PREFIX
+from raftos.state.domains.triggers import VARIABLE_PREFIX, WATCH_CAUSE
 
 PLAN_FILE = "flow.json"
 DATA_VARIABLE = f"{VARIABLE_PREFIX}DATA"
+CAUSE_VARIABLE = f"{VARIABLE_PREFIX}CAUSE"
 _WITHHELD_DATA = '{"events": [], "complete": false}'
 """Stands for the data in a manifest, which other users may be able to read."""
 
@@ -36,7 +37,9 @@ class Plan(msgspec.Struct, frozen=True):
         """
         variables = {name: value for name, value in os.environ.items() if name.startswith(VARIABLE_PREFIX)}
         trigger_task = None
-        if variables.get(DATA_VARIABLE, "{}") != "{}":
+        if variables.get(CAUSE_VARIABLE) == WATCH_CAUSE:  # The changed paths are only for the driver.
+            variables[DATA_VARIABLE] = "{}"
+        elif variables.get(DATA_VARIABLE, "{}") != "{}":
             variables[DATA_VARIABLE] = _WITHHELD_DATA
             trigger_task = task
         steps = []
@@ -58,6 +61,7 @@ class TriggerStep(msgspec.Struct, frozen=True, omit_defaults=True):
     each_file: str | None = None
     inputs: tuple[str, ...] = ()
     output_to: str | None = None
+    update: bool = False
 
 
 def as_defined(step: PlannedStep) -> TriggerStep:
@@ -69,6 +73,7 @@ def as_defined(step: PlannedStep) -> TriggerStep:
         each_file=stored.each_file if stored else None,
         inputs=stored.paths if stored else (),
         output_to=step.arguments.get("output_to"),
+        update=step.updates,
     )
 
 

@@ -14,9 +14,11 @@ from urllib.parse import unquote
 import msgspec
 from msgspec import Meta
 
+from raftos.client.jobs.plans import UpdatePlan
 from raftos.client.jobs.stored_inputs import StoredRequest
 from raftos.client.secrets import secret_paths, secret_variables
 from raftos.launcher.layout import escape
+from raftos.state.domains.tasks.job_types import Batch, Recipe
 from raftos.state.domains.tasks.types import State
 
 ID_LENGTH = 16
@@ -63,6 +65,14 @@ class PlannedStep(msgspec.Struct, frozen=True, omit_defaults=True):
     """The variables whose values only the trigger's task has, because other users may read a manifest."""
     trigger_task: str | None = None
     """The trigger's task that has the step's events or alarms, for the same reason."""
+    updates: bool = False
+    script_sha256: str = ""
+    each_file: str = ""
+    """Its pattern, once `stored` is fixed."""
+    recipe: Recipe | None = None
+    batch: Batch | None = None
+    plan: UpdatePlan | None = None
+    """With `updates`: why the items run or do not."""
 
 
 class Manifest(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -204,3 +214,9 @@ class FlowRun(FlowSummary, frozen=True):
     """A run with its steps in dependency order."""
 
     steps: list[FlowStep]
+
+
+class ScheduledRun(FlowRun, frozen=True):
+    """The run of a trigger. With `update`, `plan` says why its items run or do not."""
+
+    plan: UpdatePlan | None

@@ -30,6 +30,7 @@ from raftos.client.flows.records import (
     Manifest,
     PlannedStep,
     RunRecord,
+    ScheduledRun,
     StepRecord,
     has_steps,
     record_key,
@@ -39,7 +40,7 @@ from raftos.client.flows.references import check_references
 from raftos.client.flows.reuse import EarlierRun
 from raftos.client.flows.scheduled import trigger_data
 from raftos.client.flows.status import StatusReader
-from raftos.client.flows.stored_inputs import fix_steps
+from raftos.client.flows.stored_inputs import check_inputs, fix_steps
 from raftos.client.flows.submission import items_from, step_arguments
 from raftos.client.jobs.outputs import download_outputs
 from raftos.client.jobs.owners import Owner, Owners
@@ -84,15 +85,17 @@ class OwnedRuns:
             plan_flow, file, self._store.folder, notify=notify
         )
         await check_references(self._core, planned, self._owner.team)
-        manifest, stored = await fix_steps(self._core, planned, may_be_empty=False)
+        if len(planned.steps) > 1:  # A step's claims create its folder, so none may fail afterwards.
+            await check_inputs(self._core, planned, may_be_empty=False)
         await self._require_permitted_node()
         if reuse is not None:
             await self._verify(reuse)
+        manifest, stored = await fix_steps(self._core, planned, self._owner, may_be_empty=False)
         return await self._start(
             msgspec.structs.replace(manifest, reuse=reuse), {**contents, **orders, **stored}, progress
         )
 
-    async def submit_scheduled(self, task: str) -> FlowRun:
+    async def submit_scheduled(self, task: str) -> ScheduledRun:
         """In the task of a trigger: submit its flow, or continue the run of an earlier attempt."""
         plan = msgspec.json.decode(await asyncio.to_thread(Path(PLAN_FILE).read_bytes), type=Plan)
         driver = (await self._tasks.show(task)).job
@@ -100,19 +103,19 @@ class OwnedRuns:
         await self._store.copy(driver.folder, plan.contents)
         manifest = plan.run_of(task, self._store.folder)
         run = _id_of(manifest)
-        # The versions of stored inputs are part of a run's id, so the first attempt leaves it for the others.
+        # What `fix_steps` finds is part of a run's id, so the first attempt leaves the id for the others.
         note = hashlib.sha256(f"versions of {run}".encode()).hexdigest()
-        has_stored_inputs = any(step.stored for step in manifest.steps)
-        if has_stored_inputs:
-            with suppress(NotFound):
-                run = (await self._files.cat(f"{self._store.folder}/{note}")).decode()
+        with suppress(NotFound):
+            run = (await self._files.cat(f"{self._store.folder}/{note}")).decode()
         if await self._kv.get(self._key(run), default=None) is None:
-            manifest, contents = await fix_steps(self._core, manifest, may_be_empty=True)
-            if has_stored_inputs:
-                contents[note] = _id_of(manifest).encode()
-            return await self._start(manifest, contents, None)
-        has_failed = any(step.state in UNSUCCESSFUL for step in (await self.show(run)).steps)
-        return await (self.retry if has_failed else self.resume)(run)
+            manifest, contents = await fix_steps(self._core, manifest, self._owner, may_be_empty=True)
+            contents[note] = _id_of(manifest).encode()
+            status = await self._start(manifest, contents, None)
+        else:
+            _, manifest, status = await self._verify(run)
+            has_failed = any(step.state in UNSUCCESSFUL for step in status.steps)
+            status = await (self.retry if has_failed else self.resume)(run)
+        return ScheduledRun(**msgspec.structs.asdict(status), plan=manifest.steps[0].plan)
 
     async def drive(self, run: str, retried: Sequence[str] | None) -> None:
         """Submit the steps that no client submits, or retry the run except for the tasks in `retried`."""

@@ -31,7 +31,7 @@ def items_from(result: object, planned: PlannedStep) -> list[str]:
     return items
 
 
-def _passed_values(planned: PlannedStep) -> dict[str, str]:
+def passed_values(planned: PlannedStep) -> dict[str, str]:
     """Return the variables that a trigger's task passes on. Raises Conflict in any other process."""
     try:
         return {name: os.environ[PASSED_PREFIX + name] for name in planned.passed_variables}
@@ -54,7 +54,7 @@ def step_arguments(
         AFTER_VARIABLE: msgspec.json.encode(sources).decode(),
         "TRACEPARENT": f"00-{record.trace_id}-{record.span_id(key)}-01",
     }
-    arguments["env"] |= _passed_values(planned)
+    arguments["env"] |= passed_values(planned)
     if planned.is_plain_job:
         del arguments["env"][AFTER_VARIABLE]
     if step.reused:
@@ -62,4 +62,13 @@ def step_arguments(
     if items:
         arguments["items"] = items
     after = [each.task for each in earlier if each.task and each.task not in expired]
-    return typed({**arguments, "key": key, "after": after}, role="step", run=record.id, step=step.name)
+    return typed(
+        {**arguments, "key": key, "after": after},
+        role="step",
+        run=record.id,
+        step=step.name,
+        each_file=planned.each_file,
+        script_sha256=planned.script_sha256,
+        recipe=planned.recipe,
+        batch=planned.batch,
+    )

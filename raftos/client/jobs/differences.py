@@ -107,6 +107,7 @@ async def _step_fields(read: Read, step: PlannedStep) -> Fields:
         "after": defined.after,
         "each_file": defined.each_file,
         "inputs": defined.inputs,
+        "update": defined.update or None,
         "exclude": step.stored.exclude if step.stored else None,
         "items": None if defined.each_file else arguments.get("items"),
     }

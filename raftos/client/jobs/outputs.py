@@ -37,8 +37,10 @@ def may_have_outputs(task: Task) -> bool:
     return task.state == "succeeded" or (task.state == "failed" and task.exit_code == FAILED)
 
 
-def check_directory(directory: str | Path) -> None:
-    """Raise InvalidInput unless the directory is writable or can be created."""
+def check_directory(directory: str | Path, *, updates: bool = False) -> None:
+    """Raise InvalidInput unless the directory is writable or can be created, and would get all outputs."""
+    if updates:
+        raise InvalidInput("--output-dir would miss the items that --update skips; use `raftos fs get -r`")
     path = Path(directory).absolute()
     existing = next(each for each in (path, *path.parents) if os.path.lexists(each))
     if not (existing.is_dir() and os.access(existing, os.W_OK | os.X_OK)):

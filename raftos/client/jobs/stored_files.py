@@ -5,12 +5,16 @@ from __future__ import annotations
 import asyncio
 import posixpath
 import re
+from collections import defaultdict
+from collections.abc import Sequence
 from concurrent.futures import wait
+from contextlib import suppress
 from typing import NamedTuple
 
 from raftos.client.core import Core
 from raftos.client.files.excludes import Excludes
-from raftos.common.patterns import expand
+from raftos.client.tasks.output import gather
+from raftos.common.patterns import expand, literal_prefix
 from raftos.errors import Conflict, InvalidInput, NotFound
 from raftos.launcher.layout import StoredFile, StoredTable
 from raftos.state.domains import files
@@ -18,7 +22,6 @@ from raftos.state.domains.files.attribute_types import is_link
 from raftos.state.domains.files.conditions import content_of
 
 SCHEME = "raftos://"
-_SPECIAL = re.compile(r"[*?\[\\]")
 _CHECK_LOOP_S = 0.5
 """How soon a thread that waits for a listing notices that its client has been closed."""
 
@@ -35,17 +38,17 @@ def path_of(url: str) -> str:
     return posixpath.normpath("/" + path.lstrip("/"))
 
 
-def folder_of_pattern(pattern: str) -> str:
-    """Return the path in which all matches of a pattern are, or which is its only match."""
-    path = path_of(pattern)
-    special = _SPECIAL.search(path)
-    return posixpath.dirname(path[: special.start()]) if special else path
+class Match(NamedTuple):
+    """A stored file, in the version that was listed."""
+
+    stored: StoredFile
+    version: int
 
 
 class _Entry(NamedTuple):
     name: str
     kind: str
-    found: files.Found
+    found: files.Found | files.Opened
 
 
 async def files_at(core: Core, path: str, excludes: Excludes) -> StoredTable:
@@ -68,8 +71,13 @@ async def files_at(core: Core, path: str, excludes: Excludes) -> StoredTable:
     return table
 
 
-async def files_matching(core: Core, pattern: str, excludes: Excludes) -> StoredTable:
-    """Return the files that match, sorted, by their paths without the first slash. Raises as `files_at`."""
+async def files_matching(
+    core: Core, pattern: str, excludes: Excludes, among: Sequence[str] | None = None
+) -> dict[str, Match]:
+    """Return the files that match, sorted, by their paths without the first slash. Raises as `files_at`.
+
+    With `among`, only those paths are looked up, and no folder is listed.
+    """
     loop = asyncio.get_running_loop()
 
     def list_folder(folder: str) -> list[_Entry]:
@@ -82,14 +90,33 @@ async def files_matching(core: Core, pattern: str, excludes: Excludes) -> Stored
     if pattern.endswith("/"):
         raise InvalidInput(f"{pattern!r} matches only folders; for their files, write {pattern + '*'!r}")
     pattern = path_of(pattern)
-    special = _SPECIAL.search(pattern)
-    base = pattern[: pattern.rfind("/", 0, special.start() if special else None) + 1]
-    matches = await asyncio.to_thread(expand, base, pattern.removeprefix(base), list_folder, dot_files=True)
+    base = literal_prefix(pattern).rpartition("/")[0] + "/"
+    lister = list_folder if among is None else (await _tree_of(core, among)).__getitem__
+    matches = await asyncio.to_thread(expand, base, pattern.removeprefix(base), lister, dot_files=True)
     return {
-        path[1:]: _version_of(path, entry.found)
+        path[1:]: Match(_version_of(path, entry.found), entry.found.version)
         for path, entry in matches.items()
         if entry.kind == "file" and not _is_excluded(path[1:], excludes)
     }
+
+
+async def _tree_of(core: Core, paths: Sequence[str]) -> defaultdict[str, list[_Entry]]:
+    """Return the listings of the folders, as if these were the only files."""
+
+    async def add(path: str) -> None:
+        with suppress(NotFound, Conflict):  # It is gone, or is a folder now.
+            opened = await core.query(files.Open(path), files.Opened)
+            kind = "file"
+            while path:
+                path, _, name = path.rpartition("/")
+                tree[f"{path}/"].append(_Entry(name, kind, opened))
+                if len(tree[f"{path}/"]) > 1:  # Its ancestors were added before.
+                    return
+                kind = "folder"
+
+    tree = defaultdict[str, list[_Entry]](list)
+    await gather(map(add, paths))
+    return tree
 
 
 async def _entries(core: Core, folder: str) -> list[_Entry]:

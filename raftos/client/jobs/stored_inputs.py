@@ -16,11 +16,13 @@ import msgspec
 
 from raftos.client.core import Core
 from raftos.client.files.excludes import Excludes
-from raftos.client.jobs.stored_files import files_at, files_matching, folder_of_pattern
+from raftos.client.jobs.stored_files import Match, files_at, files_matching, path_of
 from raftos.client.tasks.arrays import check_array
 from raftos.client.tasks.template import compile_command
+from raftos.common.patterns import literal_folder
 from raftos.errors import InvalidInput, TooLarge
 from raftos.launcher import layout, proofs
+from raftos.state.domains.tasks.job_types import Recipe
 
 MAX_INPUTS = 100_000
 ITEMS_PER_SHARD = 200
@@ -40,7 +42,23 @@ class StoredRequest(msgspec.Struct, frozen=True):
 
     def readable_paths(self) -> list[str]:
         """Return the paths that its owner must be able to read."""
-        return [*self.paths, folder_of_pattern(self.each_file)] if self.each_file else [*self.paths]
+        return [*self.paths, literal_folder(path_of(self.each_file))] if self.each_file else [*self.paths]
+
+
+class FoundInputs(NamedTuple):
+    """A job's items, and today's versions of its stored inputs."""
+
+    items: Sequence[str]
+    shared: layout.StoredTable
+    own: Mapping[str, layout.StoredTable] = {}
+    """The inputs of single items."""
+    paths: Mapping[str, str] = {}
+    """With `each_file`: the stored path of each item."""
+    versions: Mapping[str, int] = {}
+    """Likewise, its version number."""
+
+    def only(self, items: Sequence[str]) -> FoundInputs:
+        return self._replace(items=items, own={item: self.own[item] for item in items if item in self.own})
 
 
 class FixedJob(NamedTuple):
@@ -51,9 +69,6 @@ class FixedJob(NamedTuple):
     manifest: Mapping[str, Any]
     contents: dict[str, bytes]
     """The further files to stage, by hash."""
-    shared: layout.StoredTable
-    own: dict[str, layout.StoredTable]
-    """The inputs of single items."""
 
 
 def add_content(contents: dict[str, bytes], value: object) -> str:
@@ -62,6 +77,12 @@ def add_content(contents: dict[str, bytes], value: object) -> str:
     sha256 = hashlib.sha256(encoded).hexdigest()
     contents[sha256] = encoded
     return sha256
+
+
+def add_inputs(recipe: Recipe, digests: Mapping[str, str], contents: dict[str, bytes]) -> Recipe:
+    """Stage the digests of the items that have inputs of their own, for a job that will reuse this one."""
+    own = {item: digest for item, digest in digests.items() if digest}
+    return msgspec.structs.replace(recipe, inputs=add_content(contents, own)) if own else recipe
 
 
 def with_manifest(arguments: Mapping[str, Any], sha256: str, env: Mapping[str, str]) -> dict[str, Any]:
@@ -80,42 +101,63 @@ def no_match(pattern: str) -> InvalidInput:
     return InvalidInput(f"no stored file matches {pattern!r}, so nothing was submitted")
 
 
-async def fix_versions(core: Core, request: StoredRequest, arguments: Mapping[str, Any]) -> FixedJob:
-    """Look up the stored inputs for these arguments of `tasks.submit`. Raises InvalidInput, Denied."""
+async def find_inputs(
+    core: Core,
+    request: StoredRequest | None,
+    arguments: Mapping[str, Any],
+    among: Sequence[str] | None = None,
+) -> FoundInputs:
+    """Look up the stored inputs for these arguments of `tasks.submit`. Raises InvalidInput, Denied.
+
+    `among` limits the matches of `each_file` to these paths.
+    """
+    items = arguments.get("items") or ()
+    if request is None:
+        return FoundInputs(items, {})
     excludes = Excludes(request.exclude)
     named: layout.StoredTable = {}
     for path in request.paths:
         named |= await files_at(core, path, excludes)
-    if request.each_file is None:
-        shared, own = _distribute(named, arguments.get("items", ()))
-    else:
-        matches = await files_matching(core, request.each_file, excludes)
-        shared = named
-        own = _by_item(matches, shared)
-        arguments = {**arguments, "items": [*own]}
-        if own:
-            check_array(None, [*own], arguments.get("together"))
-            compile_command(request.template, [*own], quote="always")
     if len(named) > MAX_INPUTS:
         raise TooLarge(f"a job has at most {MAX_INPUTS:,} input files; pack them into archives")
-    _check_names([*shared, *(name for table in own.values() for name in table)], request.manifest["files"])
+    if request.each_file is None:
+        found = FoundInputs(items, *_distribute(named, items))
+    else:
+        found = _by_item(await files_matching(core, request.each_file, excludes, among), named)
+        if found.items:
+            check_array(None, found.items, arguments.get("together"))
+            compile_command(request.template, found.items, quote="always")
+    own_names = (name for table in found.own.values() for name in table)
+    _check_names([*found.shared, *own_names], request.manifest["files"])
+    return found
+
+
+def fix_versions(request: StoredRequest, arguments: Mapping[str, Any], found: FoundInputs) -> FixedJob:
+    """Return the job that runs these items with these versions."""
+    if found.items or request.each_file:
+        arguments = {**arguments, "items": [*found.items]}
     contents: dict[str, bytes] = {}
-    inputs = _encode(shared, own, request.manifest, contents)
+    inputs = _encode(found.shared, found.own, request.manifest, contents)
     manifest = {**request.manifest, "stored": inputs}
     root = proofs.Tree(map(bytes.fromhex, inputs["roots"])).root.hex()
     fixed = with_manifest(arguments, add_content(contents, manifest), {layout.INPUTS_VARIABLE: root})
-    return FixedJob(fixed, manifest, contents, shared, own)
+    return FixedJob(fixed, manifest, contents)
 
 
-def _by_item(matches: layout.StoredTable, shared: layout.StoredTable) -> dict[str, layout.StoredTable]:
+def _by_item(matches: Mapping[str, Match], shared: layout.StoredTable) -> FoundInputs:
     """Make an item of each match. It is the file's path in the task, and never looks like an option."""
     own = {}
-    for name, entry in matches.items():
+    paths = {}
+    versions = {}
+    for name, (entry, version) in matches.items():
         other = shared.get(name)
         if other and other[0] != entry[0]:
             raise InvalidInput(f"the inputs {other[0]!r} and {entry[0]!r} would both be named {name!r}")
-        own[f"./{name}" if name.startswith("-") else name] = {} if other else {name: entry}
-    return own
+        item = f"./{name}" if name.startswith("-") else name
+        own[item] = {} if other else {name: entry}
+        paths[item] = entry[0]
+        versions[item] = version
+    return FoundInputs([*own], shared, own, paths, versions)
 
 
 def _distribute(

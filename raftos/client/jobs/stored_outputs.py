@@ -10,10 +10,10 @@ from contextlib import suppress
 
 from raftos.client.core import Core
 from raftos.client.jobs.stored_files import walk
-from raftos.errors import NotFound
+from raftos.client.tasks.arrays import split_array
+from raftos.errors import NotEnabled, NotFound
 from raftos.state.domains.files import Found
-from raftos.state.domains.tasks.output_types import writer_in
-from raftos.state.domains.tasks.spec import name_of
+from raftos.state.domains.tasks.pipeline_types import FindWriters, ResultWriter, ResultWriters
 
 
 async def output_names(core: Core, attempts: Mapping[str, str]) -> dict[str, list[str]]:
@@ -29,19 +29,26 @@ async def output_names(core: Core, attempts: Mapping[str, str]) -> dict[str, lis
     return names
 
 
+async def writers_of(core: Core, folder: str, names: Sequence[str]) -> dict[str, ResultWriter]:
+    """Return who has stored each of these files in a folder. Missing files are left out."""
+    writers: dict[str, ResultWriter] = {}
+    for _, part in split_array(None, names) if names else ():
+        found = await core.query(FindWriters(folder, part), ResultWriters)
+        writers |= {name: writer for name, writer in zip(part, found.items, strict=True) if writer}
+    return writers
+
+
 async def with_lost_outputs(core: Core, names: Mapping[str, Sequence[str]], folder: str) -> set[str]:
     """Return the tasks of which an output is missing from `folder`, or was replaced by another task."""
-    if not any(names.values()):
-        return set()
-    stored = {found.name: found for found in await _files_in(core, folder)}
-    return {task for task, own in names.items() if any(_is_lost(stored.get(name), task) for name in own)}
+    try:
+        writers = await writers_of(core, folder, [name for own in names.values() for name in own])
+    except NotEnabled:  # During a rolling upgrade, they run again.
+        writers = {}
+    return {task for task, own in names.items() if any(_is_lost(writers.get(name), task) for name in own)}
 
 
-def _is_lost(found: Found | None, task: str) -> bool:
-    if found is None:
-        return True
-    writer = writer_in(found.headers)
-    return writer is not None and name_of(writer.task) != task
+def _is_lost(writer: ResultWriter | None, task: str) -> bool:
+    return writer is None or writer.task not in {"", task}
 
 
 async def _files_in(core: Core, folder: str) -> list[Found]:

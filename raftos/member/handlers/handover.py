@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from raftos.common.patterns import literal_folder
 from raftos.launcher import layout
 from raftos.member.handlers.trigger_sources import event_types
 from raftos.member.policy.events import EVENT_RULES, Readable
@@ -186,6 +187,8 @@ def _missing_grants(work: _Work, heir_name: str, grants: Grants) -> list[tuple[M
 
 def _event_grants(source: TriggerSource, grants: Grants) -> Iterator[str]:
     """Yield a grant for each topic of which a trigger would see no event."""
+    if source.watch and not grants.prefixes("read", "files", literal_folder(source.watch)):
+        yield f"files:{literal_folder(source.watch)}"
     for topic in source.event.split(","):
         rules = [EVENT_RULES.get(each) for each in event_types(topic)]
         watched = {(each.kind, each.prefix + source.prefix) for each in rules if isinstance(each, Readable)}

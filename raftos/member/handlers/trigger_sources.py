@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import lru_cache
 
 from raftos.common.cron import Schedule
+from raftos.common.patterns import expand
 from raftos.errors import InvalidInput
 from raftos.member.health import alarms
 from raftos.member.policy.events import EVENT_RULES, hidden
@@ -24,7 +25,9 @@ def event_types(topics: str) -> frozenset[str]:
 
 def check_source(source: TriggerSource) -> None:
     """Raise InvalidInput unless a trigger's schedule, event topics or alarm can fire it."""
-    if source.cron:
+    if source.watch:
+        expand("/", source.watch[1:], lambda _folder: (), dot_files=True)
+    elif source.cron:
         Schedule(source.cron, source.zone)
     elif source.event:
         for topic in source.event.split(","):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sqlite3
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
+from pathlib import PurePosixPath
 from typing import Any
 
 import msgspec
@@ -12,6 +13,7 @@ import msgspec
 from raftos.launcher.layout import JOBS_FOLDER
 from raftos.member.handlers.trigger_sources import event_types
 from raftos.member.policy.events import Audience, Event
+from raftos.scheduler.triggers.watches import WATCHED_EVENTS, watched_paths
 from raftos.state import events
 from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.table import EVENTS
@@ -36,7 +38,8 @@ def _subjects(event: Event) -> list[str]:
 
 def _domains(record: TriggerRecord) -> set[str]:
     """The domains whose events a trigger watches: `files` for `files.moved`."""
-    return {topic.partition(".")[0] for topic in record.settings.source.event.split(",")}
+    source = record.settings.source
+    return {"files"} if source.watch else {topic.partition(".")[0] for topic in source.event.split(",")}
 
 
 class EventWindow:
@@ -85,31 +88,45 @@ class EventWindow:
     def _matches(self, record: TriggerRecord) -> Iterator[Event]:
         """Yield the events after the trigger's cursor that it watches and its owner may read."""
         source = record.settings.source
-        principal = record.origin.principal
-        positions = self._positions_for(record)
+        positions = {
+            each for domain in _domains(record) for each in self._positions(f"{domain}:{source.prefix}")
+        }
+        for event in self._readable(record, positions):
+            if event["type"] in event_types(source.event) and _is_under(event, source.prefix):
+                yield event
+
+    def file_events(self, record: TriggerRecord) -> Iterator[Event]:
+        """Yield the readable events at, below and above the paths of a trigger with `watch`."""
+        if self.is_empty:
+            return
+        positions: set[int] = set()
+        for path in watched_paths(record.settings.source):
+            positions.update(self._positions(f"files:{path}"))
+            for folder in PurePosixPath(path).parents:
+                positions.update(self._positions(f"files:{folder}", is_exact=True))
+        for event in self._readable(record, positions):
+            if event["type"] in WATCHED_EVENTS and _is_under(event, ""):
+                yield event
+
+    def _readable(self, record: TriggerRecord, positions: set[int]) -> Iterator[Event]:
+        """Yield those of these events that follow the trigger's cursor, as its owner may see them."""
         if not positions:
             return
+        principal = record.origin.principal
         audience = Audience(grants_of(self._db, principal), principal, lambda read: read(self._db))
         for position in sorted(positions):
             revision, stored = self._events[position]
-            if revision <= record.cursor:
-                continue
-            event = audience(stored)
-            if event and event["type"] in event_types(source.event) and _is_under(event, source.prefix):
+            event = audience(stored) if revision > record.cursor else None
+            if event:
                 yield {"revision": revision, **event}
 
-    def _positions_for(self, record: TriggerRecord) -> set[int]:
-        """Find the events in the trigger's domains whose subject starts with its prefix."""
-        positions = set()
-        for domain in _domains(record):
-            prefix = f"{domain}:{record.settings.source.prefix}"
-            first_row = bisect_left(self._index, (prefix, 0))
-            for row in range(first_row, len(self._index)):
-                key, position = self._index[row]
-                if not key.startswith(prefix):
-                    break
-                positions.add(position)
-        return positions
+    def _positions(self, prefix: str, *, is_exact: bool = False) -> Iterator[int]:
+        """Find the events whose `DOMAIN:SUBJECT` starts with a prefix, or equals it."""
+        for row in range(bisect_left(self._index, (prefix, 0)), len(self._index)):
+            key, position = self._index[row]
+            if not (key == prefix if is_exact else key.startswith(prefix)):
+                return
+            yield position
 
 
 def _is_under(event: Event, prefix: str) -> bool:

@@ -69,4 +69,33 @@ ACTIONS: tuple[str | Callable[[sqlite3.Connection], None], ...] = (
     "CREATE TABLE withheld_rooms (name TEXT PRIMARY KEY) STRICT, WITHOUT ROWID",
     _keep_access,
     "CREATE TABLE member_disks (id TEXT PRIMARY KEY, disk TEXT NOT NULL) STRICT, WITHOUT ROWID",
+    """CREATE TABLE result_runs (
+    id INTEGER PRIMARY KEY,
+    refs INTEGER NOT NULL,
+    run BLOB NOT NULL
+) STRICT""",
+    """CREATE TABLE result_origins (
+    content INTEGER NOT NULL,
+    file INTEGER NOT NULL,
+    run INTEGER NOT NULL,
+    origin BLOB NOT NULL,
+    PRIMARY KEY (content, file)
+) STRICT, WITHOUT ROWID""",
+    """CREATE TABLE pipelines (
+    id INTEGER PRIMARY KEY,
+    folder INTEGER NOT NULL,
+    owner INTEGER NOT NULL,
+    name TEXT NOT NULL,
+    check_ms INTEGER NOT NULL,
+    checked_item TEXT,
+    pipeline BLOB NOT NULL
+) STRICT""",
+    "CREATE UNIQUE INDEX pipelines_by_name ON pipelines (folder, owner, name)",
+    "CREATE INDEX pipelines_due ON pipelines (check_ms)",
+    """CREATE TABLE pipeline_items (
+    pipeline INTEGER NOT NULL,
+    item TEXT NOT NULL,
+    record BLOB NOT NULL,
+    PRIMARY KEY (pipeline, item)
+) STRICT, WITHOUT ROWID""",
 )

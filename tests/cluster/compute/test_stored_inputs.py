@@ -28,8 +28,7 @@ def team(tmp_path_factory):
         with made[0].client() as admin:
             admin.access.set_policy("nightly", write=["trigger:nightly"])
             [token] = (each for each in admin.access.tokens() if each.name == "ann")
-            for policy in ("personal", "nightly"):
-                admin.access.attach_policy(policy, f"token:{token.id}")
+            admin.access.attach_policy("nightly", f"token:{token.id}")
         yield made
 
 
@@ -183,10 +182,10 @@ def test_reuse_keeps_the_indexes_of_a_count(ann):
     script = (
         '[ $RAFTOS_TASK_INDEX -lt $1 ] && echo "[$RAFTOS_TASK_INDEX,$RAFTOS_TASK_COUNT]" > $RAFTOS_RESULT'
     )
-    write({"job.sh": script})
-    job = ann.jobs.run("job.sh", ["1"], count=3)
-    job = ann.jobs.run("job.sh", ["2"], count=3, reuse=job.id)
-    job = ann.jobs.submit("job.sh", ["3"], count=3, reuse=job.id)
+    job = None
+    for limit in "123":
+        write({"job.sh": script.replace("$1", limit)})
+        job = ann.jobs.run("job.sh", count=3, reuse=job and job.id)
     assert results(ann, job.id) == {"": [2, 3]}
     with pytest.raises(InvalidInput, match="count of 3"):
         ann.jobs.submit("job.sh", count=4, reuse=job.id)
@@ -236,7 +235,8 @@ def test_trigger_finds_the_files_of_each_run(ann, cli, home):
     [array] = ann.tasks.submissions(kind="step", name="nightly")
     assert "RAFTOS_FLOW_AFTER" not in ann.tasks.show(array.id).env
     assert cli("logs", "nightly").exit_code == 0
-    repair = ann.jobs.submit("quote.sh", ["{}"], each_file=f"{home}/*", reuse="nightly")
+    write({"picky.sh": QUOTE})
+    repair = ann.jobs.submit("picky.sh", ["{}"], each_file=f"{home}/*", reuse="nightly")
     assert results(ann, repair.id) == {"b": "bad again"}
     store(ann, home, {"b": "b"})
     assert fire().state == "succeeded"

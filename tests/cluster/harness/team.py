@@ -61,6 +61,6 @@ def team_cluster(folder):
         yield (
             made,
             made.cli(
-                "token", "create", "--role", "user", "--policy", "unrestricted", "--name", "ann"
+                "token", "create", "--role", "user", "--policy", "personal", "--name", "ann"
             ).stdout.strip(),
         )

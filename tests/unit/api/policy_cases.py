@@ -25,6 +25,7 @@ UPLOAD, NEW_UPLOAD, HASH, SHA256, LEASE = "u" * 16, "n" * 16, "h" * 32, "0" * 64
 TASK, CONTENT = "$TASK", "$CONTENT"
 """Replaced by the ids of the hidden task and of the hidden multipart upload."""
 SPEC = {"argv": ["true"]}
+PIPELINE = {"path": "/shared/own", "name": "job", "principal": "cluster"}
 
 
 def etcd_put(key, **fields):
@@ -282,6 +283,11 @@ CASES = [
     filtered("tasks.list", id=TASK),
     filtered("tasks.defaults"),
     denied("tasks.check_references", notify=ROOM),
+    *(denied(f"tasks.{name}", pipeline=PIPELINE) for name in ("begin_run", "records", "unrecorded_results")),
+    denied("tasks.claim_items", pipeline=PIPELINE, as_of=1, recipe={}, items=[{"item": "a"}]),
+    denied("tasks.writers", path=FOLDER, names=["file"]),
+    denied("files.origins", path=FILE, versions=[1]),
+    absent("tasks.compare_variables", id=TASK),
     filtered("cluster.backup"),
     filtered("tasks.reservations", node="worker"),
 ]

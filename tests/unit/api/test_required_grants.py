@@ -39,6 +39,7 @@ from raftos.state.domains import (
 from raftos.state.domains.access import USER_ROLES, CreateTeam, ListTeams, Origin, PutUser
 from raftos.state.domains.access.grants import KINDS, Grants, compile_grants
 from raftos.state.domains.tasks import Spec, Submit
+from raftos.state.domains.tasks import pipeline_types as pipelines
 from raftos.state.domains.tasks.summaries import Summarize
 from tests.unit.api.policy_checks import send, sent
 from tests.unit.api.restricted import restricted_token, run
@@ -257,6 +258,22 @@ def test_check_of_references_needs_the_grants_of_a_submission(db):
     assert_needs(db, tasks.CheckReferences("a"), "", "tasks chat:a")
 
 
+def test_pipelines_need_their_owner_and_their_folder(db):
+    own = pipelines.Pipeline("/top/a", "job", "user:ann")
+    for request in (
+        pipelines.BeginRun(own),
+        pipelines.ClaimItems(own, 1, pipelines.SharedRecipe(), (pipelines.ItemClaim("a"),)),
+        pipelines.ListRecords(own),
+        pipelines.ListUnrecorded(own),
+    ):
+        assert_needs(db, request, "", "tasks files:/top/a")
+        assert not passes(send, db, user(write="tasks files:/top/a", name="bob"), request)
+    assert_needs(db, pipelines.FindWriters("/top/a", ("file",)), "files:/top/a", "")
+    assert_needs(db, files.FindOrigins("/top/a/file", (1,)), "files:/top/a/file", "")
+    assert passes(send, db, user(), pipelines.CompareVariables(ANNS_TASK))
+    assert not passes(send, db, user(), pipelines.CompareVariables(BOBS_TASK))
+
+
 def test_tasks_sessions_and_volumes_need_their_owner(db):
     reads = "tasks.show tasks.definition tasks.logs tasks.cancel sessions.show sessions.read"
     writes = "tasks.extend tasks.retry sessions.extend sessions.connect sessions.write"
@@ -337,6 +354,7 @@ def test_every_request_with_a_rule_has_a_case(db, monkeypatch):
         test_request_needs_each_grant(db, case)
     test_lease_without_keys_needs_any_etcd_write_grant(db)
     test_check_of_references_needs_the_grants_of_a_submission(db)
+    test_pipelines_need_their_owner_and_their_folder(db)
     test_tasks_sessions_and_volumes_need_their_owner(db)
     test_lists_show_only_readable_or_own_items(db)
     test_lost_instances_are_those_of_readable_services(db, monkeypatch)

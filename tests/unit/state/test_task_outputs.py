@@ -15,7 +15,7 @@ from raftos.state.domains.tasks import (
     Spec,
     Submit,
     job_commands,
-    outputs,
+    results,
     task_of,
 )
 from raftos.state.domains.tasks.spec import REUSED_JOBS_VARIABLE
@@ -125,7 +125,7 @@ def test_task_that_cannot_store_all_outputs_stores_none(cluster, obstacle, monke
     elif obstacle == "file":
         put(cluster, "/out/d", "x")
     elif obstacle == "count":
-        monkeypatch.setattr(outputs, "MAX_OUTPUT_ENTRIES", 2)
+        monkeypatch.setattr(results, "MAX_OUTPUT_ENTRIES", 2)
     before = stored(cluster)
     [shown] = finish(cluster, task)
     assert shown.state == "failed"

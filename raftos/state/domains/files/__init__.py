@@ -7,6 +7,7 @@ from raftos.state.domains.files.chunk_types import *
 from raftos.state.domains.files.conditions import *
 from raftos.state.domains.files.copy_types import *
 from raftos.state.domains.files.multipart_types import *
+from raftos.state.domains.files.origin_types import *
 from raftos.state.domains.files.purge_types import *
 from raftos.state.domains.files.restore_types import *
 from raftos.state.domains.files.spec import *

@@ -31,6 +31,7 @@ from typing import NamedTuple
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
+from raftos.state.domains.files import origins
 from raftos.state.domains.files.chunk_sizes import store_sizes, stored_sizes
 from raftos.state.domains.files.chunk_types import (
     Abandon,
@@ -307,6 +308,7 @@ def release_content(
     """
     db.execute(_REFER_CONTENT, (-1, content))
     if db.execute(_REFS, (content,)).fetchone() == (0,):
+        origins.drop(db, content, context)
         wait_ms, kind = (0, PURGED_CONTENT) if is_purged else (READERS_MS, CONTENT)
         schedule_expiry(db, context.time_ms + wait_ms, kind, content)
 

@@ -62,6 +62,9 @@ from raftos.state.domains.files.copy_types import CopyMany
 from raftos.state.domains.files.drop import apply_drop
 from raftos.state.domains.files.move_queries import list_moves
 from raftos.state.domains.files.multipart_types import Begin, Begun, Join, Part, Parts, Uploads, Walk
+from raftos.state.domains.files.origin_queries import find_origins
+from raftos.state.domains.files.origin_types import FindOrigins, Origins
+from raftos.state.domains.files.origins import miscounted_runs, origin_bytes
 from raftos.state.domains.files.purge import apply_purge, retained
 from raftos.state.domains.files.purge_types import ChunksPurged, Purge, Retained
 from raftos.state.domains.files.queries import (
@@ -233,7 +236,7 @@ SELECT (SELECT ifnull(sum(?1 + length(CAST(name AS BLOB))), 0) FROM file_entries
 def kept_bytes(db: sqlite3.Connection) -> int:
     """Return how many bytes the file tables add to the state size."""
     [(rows_bytes,)] = db.execute(_KEPT_BYTES, (ROW_BYTES,))
-    return int(rows_bytes) + sizes_bytes(db) + rules_bytes(db) + path_bytes(db)
+    return int(rows_bytes) + sizes_bytes(db) + rules_bytes(db) + path_bytes(db) + origin_bytes(db)
 
 
 # Consistency checks: stored folder sizes and reference counts must match the rows that they summarize
@@ -288,6 +291,7 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
     for (name,) in db.execute(_TWICE):
         yield f"{name!r} is both a file and a folder"
     yield from check_charges(db)
+    yield from (f"the origins of submission {run} are miscounted" for run in miscounted_runs(db))
 
 
 DOMAIN = Domain(
@@ -329,6 +333,7 @@ DOMAIN = Domain(
         Stat: stat,
         List: list_folder,
         Log: log,
+        FindOrigins: find_origins,
         Policy: policy,
         Open: open_file,
         Segment: segment,
@@ -347,7 +352,7 @@ DOMAIN = Domain(
         Groups: groups,
         Stores: list_stores,
     },
-    answers=ANSWERS,
+    answers={**ANSWERS, FindOrigins: Origins},
     events=(
         FileWritten,
         FileRemoved,

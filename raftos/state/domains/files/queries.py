@@ -186,7 +186,7 @@ def list_entries(db: sqlite3.Connection, query: List, names: list[str] | None) -
 @in_one_transaction
 def log(db: sqlite3.Connection, query: Log, readable: Readable = None) -> Versions:
     """Return a page of a file's readable versions, newest first, including those of its predecessors."""
-    with closing(_history(db, _file_at(db, query.path), query.before)) as history:
+    with closing(_history(db, file_at(db, query.path), query.before)) as history:
         found = (kept for owner, kept in history if may_read(db, owner, kept.version, readable))
         return Versions(list(islice(found, query.limit)))
 
@@ -210,7 +210,7 @@ def _history(
                 yield owner, kept
 
 
-def _file_at(db: sqlite3.Connection, path: str) -> int:
+def file_at(db: sqlite3.Connection, path: str) -> int:
     """Return the id of the file at a path, or of the file that was last deleted there."""
     spot = find(db, path)
     if spot.file is None and spot.folder is None and (removal := find_removed(db, path)):
@@ -244,7 +244,7 @@ def open_file(db: sqlite3.Connection, query: Open, readable: Readable = None) ->
     if file is None:
         if query.version is None:
             raise NotFound(missing(query.path).message)
-        file = _file_at(db, query.path)
+        file = file_at(db, query.path)
     owner = owner_of(db, file, query.version)
     row = db.execute(_OPEN, (owner, query.version)).fetchone()
     if row is None or (query.version is not None and not may_read(db, owner, query.version, readable)):

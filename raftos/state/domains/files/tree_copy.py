@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from raftos.errors import InvalidInput
@@ -16,6 +16,7 @@ from raftos.state.domain import Context
 from raftos.state.domains.files.apply import (
     Content,
     apply_mkdir,
+    apply_remove,
     check_target,
     content_of,
     decode_headers,
@@ -25,8 +26,8 @@ from raftos.state.domains.files.apply import (
 from raftos.state.domains.files.charges import check_retained
 from raftos.state.domains.files.multipart_types import Found, Walk
 from raftos.state.domains.files.spec import check_path
-from raftos.state.domains.files.tree import Folder, check_ancestors, check_room, find
-from raftos.state.domains.files.types import Mkdir
+from raftos.state.domains.files.tree import Folder, Spot, check_ancestors, check_room, find
+from raftos.state.domains.files.types import Mkdir, Remove
 from raftos.state.domains.files.walk import walk_visible
 from raftos.state.limits import shown
 from raftos.state.tally import STATE_BYTES
@@ -45,24 +46,39 @@ class PlannedEntry(NamedTuple):
     """The headers of the file that it replaces."""
 
 
-def check_folder(db: sqlite3.Connection, path: str) -> Rejected | None:
+def check_folder(db: sqlite3.Connection, path: str, vacated: Collection[str] = ()) -> Rejected | None:
     """Reject a path that is not a folder, and cannot become one."""
     try:
         check_path(path)
     except InvalidInput as error:
         return Rejected(error.code, error.message)
-    spot = find(db, path)
-    if spot.file is not None:
+    spot = _after_vacating(find(db, path), vacated)
+    if spot.file is not None and path not in vacated:
         return Rejected("conflict", f"{shown(path)} is a file, not a folder")
     return check_ancestors(spot)
 
 
+def _after_vacating(spot: Spot, vacated: Collection[str]) -> Spot:
+    """Return a spot without the file or the folder that only the `vacated` files put in its way."""
+    if spot.obstacle in vacated:
+        return spot._replace(obstacle="")
+    if spot.folder and 0 < spot.folder.files == sum(path.startswith(f"{spot.path}/") for path in vacated):
+        return spot._replace(folder=None)
+    return spot
+
+
 def plan_copy(
-    db: sqlite3.Connection, sources: Sequence[str], to: str, max_entries: int, context: Context
+    db: sqlite3.Connection,
+    sources: Sequence[str],
+    to: str,
+    max_entries: int,
+    context: Context,
+    vacated: Collection[str] = (),
 ) -> list[PlannedEntry] | Rejected:
     """Return the entries to write, or why one of them cannot be. A missing source has no entries.
 
-    If several sources have a file of one name, each has an entry.
+    If several sources have a file of one name, each has an entry. `vacated` has the paths of the files that
+    the caller deletes or replaces, which are in no entry's way.
     """
     listed: list[tuple[str, Found]] = []
     for source in sources:
@@ -83,9 +99,9 @@ def plan_copy(
         name = found.name.removesuffix("/")
         path = f"{to.rstrip('/')}/{name}"
         if found.version:
-            entry = _plan_file(db, source, name, path, growth, context)
+            entry = _plan_file(db, source, name, path, growth, context, vacated)
         else:
-            entry = check_folder(db, path) or PlannedEntry(source, path, None, {})
+            entry = check_folder(db, path, vacated) or PlannedEntry(source, path, None, {})
         if isinstance(entry, Rejected):
             return entry
         entries.append(entry)
@@ -122,7 +138,13 @@ class _Growth:
 
 
 def _plan_file(
-    db: sqlite3.Connection, source: str, name: str, to: str, growth: _Growth, context: Context
+    db: sqlite3.Connection,
+    source: str,
+    name: str,
+    to: str,
+    growth: _Growth,
+    context: Context,
+    vacated: Collection[str],
 ) -> PlannedEntry | Rejected:
     try:
         check_path(to)
@@ -132,7 +154,7 @@ def _plan_file(
     assert file is not None
     content = content_of(db, file, None, context)
     assert content is not None
-    target = find(db, to)
+    target = _after_vacating(find(db, to), vacated)
     if rejected := check_target(db, target, None, 0) or check_retained(db, to, content.size_bytes, context):
         return rejected
     replaced = None if target.file is None else content_of(db, target.file, None, context)
@@ -152,6 +174,9 @@ def copy(
         if entry.content is None:
             apply_mkdir(db, Mkdir(entry.to), context)
         else:
+            if find(db, entry.to).folder:  # It was vacated, and has at most empty folders.
+                apply_remove(db, Remove(entry.to, recursive=True, author=author), context)
+                context.revision += 1
             merged = encode_headers(decode_headers(entry.content.headers) | headers[entry.source])
             write_copy(db, find(db, entry.to), entry.content._replace(headers=merged), author, context)
         context.revision += 1

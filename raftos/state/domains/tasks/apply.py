@@ -50,7 +50,7 @@ from raftos.state.domains.tasks.lifecycle import (
 )
 from raftos.state.domains.tasks.metering import meter
 from raftos.state.domains.tasks.naming import identity_of, stored_key
-from raftos.state.domains.tasks.outputs import check_destination, store_outputs
+from raftos.state.domains.tasks.outputs import check_destination, note_failures, store_outputs
 from raftos.state.domains.tasks.owners import LaunchCheck
 from raftos.state.domains.tasks.repeats import check_repeat
 from raftos.state.domains.tasks.spec import (
@@ -441,12 +441,14 @@ def apply_finish(db: sqlite3.Connection, command: Finish, context: Context) -> R
         ended.note(task, SUCCEEDED)
         item = endings.pop(task)
         was_paused = item.cause is Cause.PAUSED and context.level >= PAUSE_REASON_SINCE
-        if was_paused or (item.cause is Cause.RESULT_DROPPED and context.level >= TASK_OUTPUT_SINCE):
+        was_dropped = item.cause is Cause.RESULT_DROPPED and context.level >= TASK_OUTPUT_SINCE
+        if was_paused or was_dropped or item.cause in {Cause.SUPERSEDED, Cause.REPLACED}:
             db.execute(_SET_REASON, (item.reason, task))
             cause_rows.set_on_task(db, task, item.cause, context)
-    changed = succeeded + [item.task for item in endings.values() if ended.attempt(item)]
+    unsuccessful = [item for item in endings.values() if ended.attempt(item)]
     ended.flush()
-    return Ok(Done(changed))
+    note_failures(db, unsuccessful, context)
+    return Ok(Done(succeeded + [item.task for item in unsuccessful]))
 
 
 def _with_cause(item: Ending, context: Context) -> Ending:

@@ -41,6 +41,10 @@ class Cause(StrEnum):
     """It succeeded after a pause."""
     RESULT_DROPPED = "result_dropped"
     """It succeeded, but its result could not be stored."""
+    SUPERSEDED = "superseded"
+    """It succeeded, but `output_to` keeps newer files instead of some or all of its outputs."""
+    REPLACED = "replaced"
+    """It succeeded, and has deleted former outputs of its item."""
 
     @property
     def is_limit(self) -> bool:

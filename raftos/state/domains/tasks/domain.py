@@ -25,6 +25,7 @@ from raftos.state.domains.tasks.apply import (
     apply_start,
 )
 from raftos.state.domains.tasks.assign_new import AssignNew, apply_assign_new
+from raftos.state.domains.tasks.claims import apply_begin_run, apply_claim_items
 from raftos.state.domains.tasks.defaults import (
     KEEPS_LOGS,
     PAUSES,
@@ -38,6 +39,23 @@ from raftos.state.domains.tasks.groups import RestartGroup, apply_restart_group
 from raftos.state.domains.tasks.lifecycle import KEPT, apply_cancel, apply_settle, apply_trim
 from raftos.state.domains.tasks.notices import Notify, PostNotice, apply_notify, apply_post_notice
 from raftos.state.domains.tasks.owners import CancelRevoked, apply_cancel_revoked
+from raftos.state.domains.tasks.pipeline_expiry import ExpireRecords, apply_expire_records
+from raftos.state.domains.tasks.pipeline_queries import (
+    compare_variables,
+    find_writers,
+    list_records,
+    list_unrecorded,
+)
+from raftos.state.domains.tasks.pipeline_rows import pipeline_bytes
+from raftos.state.domains.tasks.pipeline_types import (
+    PIPELINE_ANSWERS,
+    BeginRun,
+    ClaimItems,
+    CompareVariables,
+    FindWriters,
+    ListRecords,
+    ListUnrecorded,
+)
 from raftos.state.domains.tasks.preemption import Preempt, apply_preempt
 from raftos.state.domains.tasks.queries import due, list_tasks, show
 from raftos.state.domains.tasks.references import check_references
@@ -170,7 +188,7 @@ SELECT (SELECT ifnull(sum(?1 + length(kept)), 0) FROM submissions)
 
 def kept_bytes(db: sqlite3.Connection) -> int:
     """Return how many bytes the task tables add to the state size."""
-    return int(db.execute(_KEPT_BYTES, (ROW_BYTES,)).fetchone()[0])
+    return int(db.execute(_KEPT_BYTES, (ROW_BYTES,)).fetchone()[0]) + pipeline_bytes(db)
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
@@ -235,6 +253,9 @@ DOMAIN = Domain(
         CancelRevoked: apply_cancel_revoked,
         RestartGroup: apply_restart_group,
         SetDefaults: apply_set_defaults,
+        BeginRun: apply_begin_run,
+        ClaimItems: apply_claim_items,
+        ExpireRecords: apply_expire_records,
     },
     queries={
         Show: show,
@@ -245,12 +266,17 @@ DOMAIN = Domain(
         GetDefinition: get_definition,
         GetDefaults: get_defaults,
         CheckReferences: check_references,
+        ListRecords: list_records,
+        ListUnrecorded: list_unrecorded,
+        FindWriters: find_writers,
+        CompareVariables: compare_variables,
     },
     answers={
         **ANSWERS,
         **SUMMARY_ANSWERS,
+        **PIPELINE_ANSWERS,
         **dict.fromkeys((CancelRevoked, RestartGroup, AssignNew, Preempt, Evict, Archive), Done),
-        **dict.fromkeys((Notify, PostNotice), Done),
+        **dict.fromkeys((Notify, PostNotice, ExpireRecords), Done),
     },
     events=(
         TasksSubmitted,
@@ -268,7 +294,7 @@ DOMAIN = Domain(
         PREEMPTIBLE: Tally(since=PREEMPTION_SINCE),
     },
     kept_bytes=kept_bytes,
-    grows={Submit: lambda _: True, Extend: lambda _: True},
+    grows={Submit: lambda _: True, Extend: lambda _: True, ClaimItems: lambda _: True},
     due=due,
     check=check,
 )

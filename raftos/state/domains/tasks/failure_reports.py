@@ -12,8 +12,10 @@ from typing import Literal
 
 import msgspec
 
+from raftos.levels import RESULTS_SINCE
 from raftos.state.domains.tasks import cause_rows
 from raftos.state.domains.tasks.causes import TIME_LIMIT_CODE, Cause, stored_cause
+from raftos.state.domains.tasks.job_types import KNOWN_FAILURES_CODE
 from raftos.state.domains.tasks.naming import identity_of
 from raftos.state.domains.tasks.parts import Part, current
 from raftos.state.domains.tasks.spec import FAILED, MAX_ARRAY, NUMBER_BITS
@@ -81,6 +83,8 @@ def report_of(db: sqlite3.Connection, parts: list[Part]) -> FailureReport | None
             for part, found in failures
             if part.role == "trigger driver" and found.exit_code == TIME_LIMIT_CODE
         ]
+    if enabled_level(db) >= RESULTS_SINCE:
+        failures = [(part, found) for part, found in failures if not _was_reported(part, found)]
     if not failures:
         return None
     part, first = failures[0]
@@ -117,6 +121,11 @@ def _first_failure(db: sqlite3.Connection, part: Part, since_ms: int = 0) -> Fai
 def _new_failure(db: sqlite3.Connection, part: Part) -> Failure | None:
     """Return the first failure since a part was submitted or retried, unless that was reviewed."""
     return _first_failure(db, part, part.started_ms) if part.notice == DUE else None
+
+
+def _was_reported(part: Part, failure: Failure) -> bool:
+    """Whether a trigger's driver has failed only because of items that an earlier run has reported."""
+    return part.role == "trigger driver" and failure.exit_code == KNOWN_FAILURES_CODE
 
 
 def _was_cancelled(db: sqlite3.Connection, part: Part) -> bool:

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 from raftos.state.domains.tasks.job_types import Job
 
+MAX_NAME_BYTES = 64
 LAUNCHER = "raftos-job"
 EMPTY_MANIFEST_SHA256 = "0aa1171c522c8be2a201f975f0a77b69088795787acb40fbede29c4ecfdd2876"
 """The manifest without files, which is the only one that a flow's driver may have."""
@@ -24,6 +25,10 @@ _FLOW_DRIVER = re.compile(
     r'sh\0-c\0exec "\$RAFTOS_JOB_CLI" flow drive "\$@"\0sh\0(?:--retry-except=([0-9,]*)\0--\0)?([0-9a-f]{16})'
 )
 _TRIGGER_DRIVER = re.compile(r'exec "\$RAFTOS_JOB_CLI" [a-z -]*run-scheduled')
+
+_SHELLS = {"sh", "bash"}
+_INTERPRETER = re.compile(r"python[0-9.]*|sh|bash|node|perl|ruby|Rscript")
+_WORD = re.compile(r"[\w./+-]+", re.ASCII)
 
 
 def encode(job: Job, program: Sequence[str] = ()) -> tuple[str, ...]:
@@ -60,3 +65,25 @@ def names_manifest(argv: Sequence[str]) -> bool:
 def drives_trigger(argv: Sequence[str]) -> bool:
     """Whether a command ends like that of a trigger's driver."""
     return tuple(argv[2:-1]) == ("sh", "-c") and bool(_TRIGGER_DRIVER.fullmatch(argv[-1]))
+
+
+def default_name(argv: tuple[str, ...]) -> str:
+    """The name of a task's program, or of a job's script."""
+    program = program_in(argv)
+    scripts = [word for word in program if word.startswith("./")]
+    is_job = program != argv
+    return program_name((scripts[0],) if is_job and scripts else program)
+
+
+def program_name(argv: tuple[str, ...]) -> str:
+    """The file name of the program, or of the script or module that an interpreter runs."""
+    names = [word.rpartition("/")[2] for word in argv[:3]] or [""]
+    if names[0] in _SHELLS and len(names) > 2 and names[1] == "-c":
+        words = [word for word in _WORD.findall(argv[2][:1024]) if word != "exec"]
+        return program_name(tuple(words[:3])) if words else names[0]
+    if _INTERPRETER.fullmatch(names[0]) and len(names) > 1:
+        if not argv[1].startswith("-"):
+            return names[1][:MAX_NAME_BYTES]
+        if argv[1] in {"-m", "-u"}:
+            return names[-1][:MAX_NAME_BYTES]
+    return names[0][:MAX_NAME_BYTES]

@@ -15,6 +15,32 @@ STEP_KEY = re.compile(r"flow/(?P<run>[0-9a-f]{16})[0-9a-f]{48}/(?P<step>[^/]+)/(
 """The idempotency key of a step, by which its flow finds it."""
 
 
+KNOWN_FAILURES_CODE = 90
+"""The exit code of a trigger's driver that has left out items, because their failure was reported before."""
+
+BatchMode = Literal["all", "reuse", "update"]
+
+
+class Batch(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """A job's place among the runs of its output folder. Its retries and copies keep that place."""
+
+    name: Annotated[str, described("The name of its pipeline.")]
+    as_of: Annotated[int, described("From `tasks.begin_run`, before it listed its inputs.", minimum=1)]
+    mode: Annotated[
+        BatchMode, described("Unless `all`, it skips items, and deletes the former outputs of the others.")
+    ] = "all"
+
+
+class Recipe(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Digests of what a job's tasks get, except its variables, whose values a reader could otherwise test."""
+
+    script: Annotated[str, described("Of the script, with the libraries that it lists.")] = ""
+    libraries: Annotated[str, described("Of the project's other files and its libraries.")] = ""
+    settings: Annotated[str, described("Of the command, secrets, image and shared inputs.")] = ""
+    inputs: Annotated[str, described("The staged file with the digest of each item's own inputs.")] = ""
+    project: Annotated[str, described("Where the script is from; empty for a trigger or a flow.")] = ""
+
+
 class Job(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """A job: a program that the launcher runs with the files of a manifest.
 
@@ -40,6 +66,10 @@ class Job(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults
         tuple[str, ...], described("For a trigger's driver: the script and arguments of its array.")
     ] = ()
     each_file: Annotated[str, described("The pattern of the stored files that are its items.")] = ""
+    script_sha256: Annotated[str, described("For the origin of its results: the script's hash.")] = ""
+    recipe: Annotated[Recipe | None, described("Null for a copy, whose command may have been edited.")] = None
+    batch: Annotated[Batch | None, described("For a job with `output_to`.")] = None
+    updates: Annotated[bool, described("For a trigger's driver: it runs only what is out of date.")] = False
 
     @property
     def folder(self) -> str:

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from raftos.levels import ARCHIVE_SINCE, NAMES_SINCE, OWN_NAMES_SINCE
 from raftos.state.domains.access import Origin, principals
-from raftos.state.domains.tasks import job_commands
+from raftos.state.domains.tasks.job_commands import default_name, program_name
 from raftos.state.domains.tasks.lifecycle import StoredSubmission, decode_kept
 from raftos.state.domains.tasks.spec import (
     ASSIGNED,
@@ -33,9 +33,6 @@ from raftos.state.domains.tasks.types import MAX_NAME_BYTES, Kind, List, ListSub
 from raftos.state.tally import enabled_level
 
 _STEP_KEY = re.compile(r"flow/[0-9a-f]{64}/([^/]+)/")
-_SHELLS = {"sh", "bash"}
-_INTERPRETER = re.compile(r"python[0-9.]*|sh|bash|node|perl|ruby|Rscript")
-_WORD = re.compile(r"[\w./+-]+", re.ASCII)
 _IS_OPEN = "INDEXED BY submissions_open WHERE ended_ms IS NULL"
 _ANY = "WHERE TRUE"
 _BY_STATE = {
@@ -118,29 +115,7 @@ def identity_of(kept: StoredSubmission, key: str | None) -> SubmissionIdentity:
         return SubmissionIdentity("trigger", trigger[: 4 * MAX_NAME_BYTES])
     if job:
         return SubmissionIdentity("job", kept.name or default_name(argv))
-    return SubmissionIdentity("task", kept.name or _program_name(argv or (kept.spec.image or "",)))
-
-
-def default_name(argv: tuple[str, ...]) -> str:
-    """The name of a task's program, or of a job's script."""
-    program = job_commands.program_in(argv)
-    scripts = [word for word in program if word.startswith("./")]
-    is_job = program != argv
-    return _program_name((scripts[0],) if is_job and scripts else program)
-
-
-def _program_name(argv: tuple[str, ...]) -> str:
-    """The file name of the program, or of the script or module that an interpreter runs."""
-    names = [word.rpartition("/")[2] for word in argv[:3]] or [""]
-    if names[0] in _SHELLS and len(names) > 2 and names[1] == "-c":
-        words = [word for word in _WORD.findall(argv[2][:1024]) if word != "exec"]
-        return _program_name(tuple(words[:3])) if words else names[0]
-    if _INTERPRETER.fullmatch(names[0]) and len(names) > 1:
-        if not argv[1].startswith("-"):
-            return names[1][:MAX_NAME_BYTES]
-        if argv[1] in {"-m", "-u"}:
-            return names[-1][:MAX_NAME_BYTES]
-    return names[0][:MAX_NAME_BYTES]
+    return SubmissionIdentity("task", kept.name or program_name(argv or (kept.spec.image or "",)))
 
 
 Numbers = Collection[int] | None

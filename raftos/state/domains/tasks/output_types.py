@@ -1,14 +1,18 @@
-"""The header by which a file in `Spec.output_to` names the task that has stored it."""
+"""The task that has stored a file in `Spec.output_to`. Below `RESULTS_SINCE`, a header names it."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
+from zlib import crc32
 
 import msgspec
 
 from raftos.state.domains.tasks.spec import NUMBER_BITS, name_of
+from raftos.state.limits import shown
 
 WRITER_HEADER = "task"
+_SHOWN_ITEM_CHARACTERS = 100
+"""Two items and a path must fit into a reason."""
 
 
 class Writer(msgspec.Struct, frozen=True, array_like=True):
@@ -17,6 +21,14 @@ class Writer(msgspec.Struct, frozen=True, array_like=True):
     task: int
     item_checksum: int
     shown_item: str
+
+    @classmethod
+    def of(cls, task: int, item: str | None) -> Writer:
+        text = item or ""
+        return cls(task, crc32(text.encode()), text[-_SHOWN_ITEM_CHARACTERS:])
+
+    def clash_text(self, later: Writer, path: str) -> str:
+        return f"tasks {self} and {later} both wrote {shown(path)}; name each task's outputs after its item"
 
     def clashes_with(self, later: Writer, reused_jobs: Collection[str]) -> bool:
         """Whether both results must be kept. A rerun of an item replaces its result.

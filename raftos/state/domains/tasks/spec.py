@@ -30,6 +30,7 @@ from raftos.levels import (
     PAUSE_SINCE,
     PREEMPTION_SINCE,
     PRINCIPALS_SINCE,
+    RESULTS_SINCE,
     SECRET_FILES_SINCE,
     SECRETS_SINCE,
     STOP_OPTIONS_SINCE,
@@ -84,6 +85,8 @@ MAX_OUTPUT_ENTRIES = 10_000
 """The files and empty folders that one task stores in `output_to`. Other writes wait for that copy."""
 REUSED_JOBS_VARIABLE = "RAFTOS_JOB_REUSES"
 """The jobs, separated by commas, whose tasks a job reuses. It must keep their results in `output_to`."""
+MAX_PIPELINE_NAME_BYTES = 1024
+"""A pipeline's name can have those of a flow, a step and a project."""
 MAX_BULK = 1_000
 """The maximum number of tasks that one scheduler command, such as `tasks.assign`, may name."""
 CORE = 1_000
@@ -341,7 +344,9 @@ def with_launcher(spec: Spec, level: int) -> Spec:
     has_launcher = job_commands.decode(spec.argv) is not None
     if not has_launcher:
         spec = msgspec.structs.replace(spec, argv=job_commands.encode(spec.job, spec.argv))
-    return spec if level >= JOB_TYPES_SINCE else msgspec.structs.replace(spec, job=None)
+    if level >= JOB_TYPES_SINCE or (spec.job and spec.job.updates):  # That is rejected, and not ignored.
+        return spec
+    return msgspec.structs.replace(spec, job=None)
 
 
 def amount_of(name: str, amount: int) -> str:
@@ -384,6 +389,8 @@ def agent_spec(spec: Spec, level: int = TASKS_SINCE) -> Spec:
 
 def agent_level(spec: Spec) -> int:
     """Return the lowest feature level (protocol version) that a node must support to run `spec`."""
+    if spec.job and spec.job.updates:  # An older driver would run every item.
+        return RESULTS_SINCE
     return max(TASKS_SINCE, required_level(agent_spec(spec)))
 
 
@@ -443,8 +450,14 @@ def _check_job(spec: Spec) -> None:
         raise InvalidInput(f"the command is not that of a {job.role}; omit `argv` or `job.role`")
     if (job.command or job.flow) and job.role != "trigger_driver":
         raise InvalidInput("only a trigger's driver has `job.command` or `job.flow`; omit them")
-    if sum(map(len, (job.run, job.step, job.flow, job.each_file, *job.command))) > MAX_SPEC_BYTES:
+    texts = [job.run, job.step, job.flow, job.each_file, job.script_sha256, *job.command]
+    if job.recipe:
+        texts += msgspec.structs.astuple(job.recipe)
+    if sum(map(len, texts)) > MAX_SPEC_BYTES:
         raise TooLarge(f"`job` has more than {MAX_SPEC_BYTES} characters; put large values in a file")
+    if job.batch:
+        check_name("name of the job", job.batch.name, MAX_PIPELINE_NAME_BYTES)
+        check_number("as_of", job.batch.as_of, 1)
 
 
 def _check_output_folder(spec: Spec) -> None:

@@ -45,6 +45,7 @@ from raftos.state.domains.tasks.event_types import TasksReturned as TasksReturne
 from raftos.state.domains.tasks.event_types import TasksStarted as TasksStarted
 from raftos.state.domains.tasks.event_types import TasksStopping as TasksStopping
 from raftos.state.domains.tasks.event_types import TasksSubmitted as TasksSubmitted
+from raftos.state.domains.tasks.job_commands import MAX_NAME_BYTES as MAX_NAME_BYTES
 from raftos.state.domains.tasks.job_types import STEP_KEY
 from raftos.state.domains.tasks.list_types import Kind as Kind
 from raftos.state.domains.tasks.list_types import List as List
@@ -75,7 +76,6 @@ from raftos.state.domains.tasks.spec import (
 from raftos.state.features import since
 from raftos.state.limits import check_count, check_name, check_number
 
-MAX_NAME_BYTES = 64
 MAX_COMMAND_CHARACTERS = 200
 """A listing shortens commands to this length."""
 MAX_SHOWN_ATTEMPTS = 100
@@ -485,6 +485,9 @@ class TaskAttempt(msgspec.Struct, frozen=True):
     since_ms: int
 
 
+OutputNote = Literal["superseded", "replaced"]
+
+
 class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     """The details of one task, or of a whole submission.
 
@@ -546,6 +549,12 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     ] = msgspec.UNSET
     has_outputs: Annotated[
         bool | msgspec.UnsetType, described("Set if it has stored output files, even if they are gone.")
+    ] = msgspec.UNSET
+    output_note: Annotated[
+        OutputNote | msgspec.UnsetType,
+        described(
+            "Set if `output_to` kept newer files, or former outputs were deleted. `reason` has details."
+        ),
     ] = msgspec.UNSET
 
     def __post_init__(self) -> None:

@@ -21,9 +21,11 @@ from raftos.state.domains.tasks.references import reference_rejection
 from raftos.state.domains.triggers import records, runs
 from raftos.state.domains.triggers.records import Occurrence, Settings, TriggerRecord
 from raftos.state.domains.triggers.types import (
+    ALL_FILES,
     KEPT_RUNS,
     TRIGGERS,
     VARIABLE_PREFIX,
+    WATCH_CAUSE,
     ChownTrigger,
     FireTrigger,
     PauseTrigger,
@@ -75,6 +77,7 @@ def _start_from_now(record: TriggerRecord, context: Context) -> None:
     record.cursor = context.wall_of(context.time_ms) if record.settings.source.cron else context.revision
     record.alarmed = ()
     record.gap = ""
+    record.checked_ms = 0
 
 
 def _drop(db: sqlite3.Connection, statement: str, name: str, context: Context) -> None:
@@ -162,6 +165,10 @@ def apply_put(db: sqlite3.Connection, command: PutTrigger, context: Context) -> 
     record.settings = settings_of(command)
     if is_new or former != command.source:
         _start_from_now(record, context)
+    if not is_new and (former.watch or command.source.watch):
+        _drop(db, _DROP_QUEUE, record.name, context)
+        record.queued = 0
+        record.checked_ms = 0
     record.revision = context.revision
     record.origin = principals.bind(db, record.origin, context)
     _drop(db, _DROP_SPEC, record.name, context)
@@ -191,6 +198,7 @@ def apply_chown(db: sqlite3.Connection, command: ChownTrigger, context: Context)
     if isinstance(owner, Rejected):
         return owner
     record.owner = owner[0]
+    record.checked_ms = 0
     record.origin = principals.bind(db, owner[1], context)
     record.revision = context.revision
     return records.save(db, record, context)
@@ -226,11 +234,15 @@ def apply_fire(db: sqlite3.Connection, command: FireTrigger, context: Context) -
 
 def submit_run(db: sqlite3.Connection, record: TriggerRecord, due: Occurrence, context: Context) -> Result:
     """Submit a run and add it to the record. Once per command, because its id is the revision."""
+    data = due.data
+    # A run that did not succeed may have missed its changes, or have left failures to count.
+    if due.cause == WATCH_CAUSE and not runs.has_just_succeeded(db, record):
+        data = ALL_FILES
     values = {
         "NAME": record.name,
         "TIME": time_text(due.time_ms),
         "CAUSE": due.cause,
-        "DATA": due.data,
+        "DATA": data,
     }
     spec = records.spec_of(db, record.name)
     settings = record.settings

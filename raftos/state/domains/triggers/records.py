@@ -83,6 +83,8 @@ class TriggerRecord(msgspec.Struct, omit_defaults=True):
     """The two times between which its schedule advanced furthest without a run, as when a clock jumps."""
     early: tuple[tuple[int, int], ...] = ()
     """The periods that had already run when the cursor was moved back before them."""
+    checked_ms: int = 0
+    """With `watch`: when a check of all files was last queued. 0 makes the next one due."""
 
     def ran_after(self, time_ms: int) -> list[tuple[int, int]] | None:
         """Periods that contain every later occurrence that has run or is queued; None if they are unknown."""
@@ -169,5 +171,6 @@ def skip_occurrences(db: sqlite3.Connection, context: Context, wall_ms: int) -> 
         record.cursor = max(record.cursor, wall_ms) if record.settings.source.cron else context.revision - 1
         record.queued = 0
         record.blocked = False
+        record.checked_ms = 0
         record.gap = f"occurrences before the restore at {time_text(wall_ms)} were skipped"
         db.execute("UPDATE triggers SET record = ? WHERE name = ?", (encode(record), record.name))

@@ -7,6 +7,7 @@ import sqlite3
 from raftos.levels import FAILURE_NOTICES_SINCE, OLDER_RUNS_SINCE
 from raftos.state.domain import Context
 from raftos.state.domains.tasks import FAILED, MAX_ARRAY, NUMBER_BITS, RUNNING, parts, waits
+from raftos.state.domains.tasks.job_types import KNOWN_FAILURES_CODE
 from raftos.state.domains.triggers.records import Outcome, TriggerRecord
 from raftos.state.domains.triggers.types import KEPT_RUNS
 from raftos.state.tally import enabled_level
@@ -34,13 +35,20 @@ def state_of(db: sqlite3.Connection, record: TriggerRecord, run: int) -> Outcome
         return Outcome("pending", waits.as_reason(waits_for))
     if not failed:
         return Outcome("cancelled" if cancelled else "succeeded", ended_ms=ended_ms)
+    code, reason = db.execute(_FAILURE, (run,)).fetchone() or (None, "")
+    if code == KNOWN_FAILURES_CODE and record.settings.source.watch:  # A retry of its own tasks misses those.
+        return Outcome("failed", "items that failed earlier are not repaired", ended_ms)
     repaired_ms = parts.repaired_ms(db, run, ended_ms) if enabled_level(db) >= FAILURE_NOTICES_SINCE else None
     if repaired_ms is not None:
         return Outcome("succeeded", ended_ms=repaired_ms)
-    code, reason = db.execute(_FAILURE, (run,)).fetchone() or (None, "")
     # With a code, the reason is the task's last line of output, which is for its owner only.
     cause = f"exit code {code}" if code else reason or ""
     return Outcome("failed", cause[:MAX_REASON_CHARACTERS], ended_ms)
+
+
+def has_just_succeeded(db: sqlite3.Connection, record: TriggerRecord) -> bool:
+    """Whether a trigger's latest run has succeeded."""
+    return bool(record.runs) and state_of(db, record, record.runs[0][0]).state == "succeeded"
 
 
 def never_started(db: sqlite3.Connection, record: TriggerRecord, run: int) -> bool:

@@ -14,10 +14,10 @@ from raftos.levels import OUTCOMES_SINCE, SCHEDULE_REWIND_SINCE, TRIGGERS_SINCE
 from raftos.state.command import Command, Ok, Rejected, Result, described
 from raftos.state.domain import Context, deposed
 from raftos.state.domains.tasks import Term
-from raftos.state.domains.triggers import records, runs
+from raftos.state.domains.triggers import records, runs, watches
 from raftos.state.domains.triggers.apply import submit_run
 from raftos.state.domains.triggers.records import Occurrence, TriggerRecord
-from raftos.state.domains.triggers.types import MAX_QUEUED, TriggerCommand
+from raftos.state.domains.triggers.types import ALL_FILES, MAX_QUEUED, TriggerCommand
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 MAX_EARLY = 200
@@ -97,12 +97,15 @@ def apply_advance(db: sqlite3.Connection, command: Advance, context: Context) ->
     record.alarmed = command.alarmed
     record.gap = command.gap or record.gap
     is_running = records.blocking_run(db, record) is not None
-    accepted = command.occurrences[: _room(record, is_running=is_running)]
+    occurrences = command.occurrences
+    if record.settings.source.watch:
+        occurrences = _note_changes(db, record, occurrences, context)
+    accepted = occurrences[: _room(record, is_running=is_running)]
     for blob in map(records.encode, accepted):
         db.execute(_PUSH, (record.name, blob))
         context.counts[STATE_BYTES] += ROW_BYTES + len(blob)
     record.queued += len(accepted)
-    record.skipped += len(command.occurrences) - len(accepted)
+    record.skipped += len(occurrences) - len(accepted)
     if record.queued and not is_running:
         [(number, blob)] = db.execute(_FIRST, (record.name,))
         record.blocked = isinstance(
@@ -113,6 +116,18 @@ def apply_advance(db: sqlite3.Connection, command: Advance, context: Context) ->
             context.counts[STATE_BYTES] -= ROW_BYTES + len(blob)
             record.queued -= 1
     return records.save(db, record, context)
+
+
+def _note_changes(
+    db: sqlite3.Connection, record: TriggerRecord, occurrences: tuple[Occurrence, ...], context: Context
+) -> tuple[Occurrence, ...]:
+    """Merge a watching trigger's occurrences into the one that waits. Returns those left to queue."""
+    for each in occurrences:
+        if each.data == ALL_FILES:
+            record.checked_ms = each.time_ms
+        if record.queued:
+            watches.merge(db, record, each, context)
+    return () if record.queued else occurrences
 
 
 def _note_step(record: TriggerRecord, command: Advance) -> None:

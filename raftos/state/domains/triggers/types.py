@@ -1,4 +1,4 @@
-"""Triggers: tasks that start on a schedule, an event or an alarm.
+"""Triggers: tasks that start on a schedule, an event or an alarm, or keep a folder up to date.
 
 Each occurrence is submitted once, across leader changes. The owner and admins can change or fire a trigger;
 operators can also pause and resume it. Times are wall-clock milliseconds since 1970.
@@ -11,19 +11,25 @@ from typing import Annotated, ClassVar, Literal
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import TEAMS_SINCE, TRIGGERS_SINCE
+from raftos.levels import RESULTS_SINCE, TEAMS_SINCE, TRIGGERS_SINCE
 from raftos.state.command import Answers, Command, Event, Query, described
 from raftos.state.domains.access import OriginField
 from raftos.state.domains.access.team_types import TeamField, check_team_field
 from raftos.state.domains.services import Owner, check_label
 from raftos.state.domains.tasks import MAX_TEXT_BYTES, Spec, Submit, Submitted
-from raftos.state.limits import check_number, check_text
+from raftos.state.features import since
+from raftos.state.limits import check_count, check_number, check_text
 
 TRIGGERS = "triggers.count"
 MAX_TRIGGERS = 2_000
 MAX_QUEUED = 100
 KEPT_RUNS = 20
 VARIABLE_PREFIX = "RAFTOS_TRIGGER_"
+WATCH_CAUSE = "watch"
+ALL_FILES = "{}"
+"""The `Changes` of a run that checks every file."""
+MAX_WATCHED_INPUTS = 100
+"""Each is looked up in the events of every second."""
 
 Overlap = Literal["skip", "queue", "allow"]
 CatchUp = Literal["none", "last", "all"]
@@ -32,8 +38,14 @@ TriggerName = Annotated[
 ]
 
 
+class Changes(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The data of a watching trigger's run: the files that it must check, or None for all."""
+
+    paths: list[str] | None = None
+
+
 class TriggerSource(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """When a trigger fires: exactly one of `cron`, `event` and `alarm`."""
+    """When a trigger fires: exactly one of `cron`, `event`, `alarm` and `watch`."""
 
     cron: Annotated[str, described("Five cron fields, or six with seconds first.")] = ""
     zone: Annotated[str, described("The IANA time zone of `cron`.")] = "UTC"
@@ -41,13 +53,23 @@ class TriggerSource(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     event: Annotated[str, described("Event topics, separated by commas.")] = ""
     prefix: Annotated[str, described("Only events whose subject starts with this.")] = ""
     alarm: Annotated[str, described("The name of an alarm.")] = ""
+    watch: Annotated[
+        str, described("The pattern of the files whose results it keeps up to date."), since(RESULTS_SINCE)
+    ] = ""
+    watch_inputs: Annotated[
+        tuple[str, ...],
+        described("With `watch`: the stored inputs of all its tasks.", maxItems=MAX_WATCHED_INPUTS),
+        since(RESULTS_SINCE),
+    ] = ()
 
     def validate(self) -> None:
         """Check that exactly one source is given, with options that suit it.
 
         Zones, topics and alarms differ between members, so they are checked before the proposal.
         """
-        if sum(map(bool, (self.cron, self.event, self.alarm))) != 1:
+        if self.watch or self.watch_inputs:
+            self._check_watch()
+        elif sum(map(bool, (self.cron, self.event, self.alarm))) != 1:
             raise InvalidInput("give exactly one of --cron, --event and --alarm")
         for field in ("cron", "zone", "event", "alarm"):
             check_text(field, getattr(self, field), MAX_TEXT_BYTES)
@@ -57,7 +79,22 @@ class TriggerSource(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
         if self.prefix and not self.event:
             raise InvalidInput("--prefix needs --event")
 
+    def _check_watch(self) -> None:
+        if self.cron or self.event or self.alarm:
+            raise InvalidInput("--watch takes the place of --cron, --event and --alarm; omit them")
+        check_count("stored inputs of --watch", len(self.watch_inputs), 0, MAX_WATCHED_INPUTS)
+        for path in (self.watch, *self.watch_inputs):
+            check_text("watched path", path, 4_096)
+            if not path.startswith("/"):
+                raise InvalidInput("a watched path starts with /")
+
+    @property
+    def has_events(self) -> bool:
+        return bool(self.event or self.watch)
+
     def __str__(self) -> str:
+        if self.watch:
+            return f"watch {self.watch}"
         if self.cron:
             return f"{self.cron} ({self.zone})"
         return f"alarm {self.alarm}" if self.alarm else f"event {self.event} {self.prefix}".rstrip()
@@ -94,6 +131,8 @@ class PutTrigger(TriggerCommand, frozen=True, tag="triggers.put"):
         check_team_field(self.team)
         self.source.validate()
         check_number("if_revision", self.if_revision or 0, 0)
+        if self.source.watch and self.overlap not in {None, "queue"}:
+            raise InvalidInput("--watch has one run at a time, and misses no change; omit --overlap")
         Submit(self.spec, self.count, priority=self.priority).validate()
         if any(name.startswith(VARIABLE_PREFIX) for name in (*self.spec.env, *self.spec.secrets)):
             raise InvalidInput(f"variables that start with {VARIABLE_PREFIX} are reserved; use another name")

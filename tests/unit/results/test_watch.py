@@ -1,0 +1,216 @@
+"""A trigger with `watch` runs when its files change, and reports a failed item once."""
+
+import json
+import time
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from raftos.client.flows.plans import PLAN_FILE, read_plan
+from raftos.errors import InvalidInput
+from raftos.scheduler.triggers.planner import TriggerPlanner
+from raftos.scheduler.triggers.watches import CHECK_ALL_MS
+from raftos.state.domains import tasks
+from raftos.state.domains.tasks.job_types import KNOWN_FAILURES_CODE
+from raftos.state.domains.tasks.queries import submission_of
+from raftos.state.domains.tasks.spec import agent_level
+from tests.unit.api.harness import advancing
+from tests.unit.results.test_order import failing
+from tests.unit.results.worker import NODE, named_after_item
+
+pytestmark = pytest.mark.slow
+
+WATCH = {"script": "job.sh", "each_file": "/in/*.png", "output_to": "/out", "watch": True}
+
+
+class Leader:
+    """Plays the leader's planner, and the trigger's own task."""
+
+    def __init__(self, worker, monkeypatch):
+        self.worker = worker
+        self.client = worker.client
+        self.monkeypatch = monkeypatch
+        self.planner = TriggerPlanner(1)
+        self.now_ms = int(time.time() * 1000)
+        self.advance = advancing(monkeypatch)
+
+    async def tick(self, step_ms=1000):
+        """Return the unfinished run after one round, if there is one."""
+        self.now_ms += step_ms
+        member = self.worker.people.api.member
+        for command in member.read_now(lambda db: self.planner.plan(db, self.now_ms, [], 0)):
+            await self.worker.own(command)
+        self.planner.confirm()
+        last = (await self.client.triggers.show("thumbs")).last
+        return last.task if last and last.state == "pending" else None
+
+    def spec_of(self, run):
+        return self.worker.people.api.member.read_now(lambda db: submission_of(db, run)).spec
+
+    async def drive(self, run, outputs=named_after_item):
+        """Run a trigger's task, and return the items that it has run."""
+        spec = self.spec_of(run)
+        number = tasks.task_of(run)
+        await self.worker.own(tasks.Assign(1, (tasks.Assignment(NODE, (number,), start=True),)))
+        for name, value in spec.env.items():
+            self.monkeypatch.setenv(name, value)
+        folder, _, sha256 = spec.job.manifest.rpartition("/")
+        plan = await read_plan(lambda each: self.client.files.cat(f"{folder}/{each}"), sha256)
+        Path(PLAN_FILE).write_bytes(msgspec.json.encode(plan))  # noqa: ASYNC240
+        scheduled = await self.client.flows.submit_scheduled(run)
+        array = scheduled.steps[0].task
+        ended = await self.worker.finish(array, outputs) if array else []
+        code = int(any(task.state == "failed" for task in ended))
+        code = KNOWN_FAILURES_CODE if scheduled.plan.failed else code
+        await self.worker.own(tasks.Finish((tasks.Ending(NODE, number, 1, code),)))
+        await self.tick(0)
+        return [task.item for task in ended]
+
+    async def run_next(self, outputs=named_after_item):
+        run = await self.tick()
+        return run and await self.drive(run, outputs)
+
+
+@pytest.fixture
+def watch(play, monkeypatch):
+    def run(scenario, **options):
+        async def whole(worker):
+            leader = Leader(worker, monkeypatch)
+            await worker.files.put_many([("/in/a.png", b"a"), ("/model", b"1")])
+            await worker.client.triggers.add("thumbs", ["{}"], **WATCH, **options)
+            assert await leader.run_next() == ["in/a.png"]
+            await scenario(worker, leader)
+
+        play(whole)
+
+    return run
+
+
+def test_arrivals_and_moves_check_only_their_own_files(watch):
+    async def scenario(it, leader):
+        await it.files.put("/in/notes.txt", b"")
+        await it.files.put("/inner/b.png", b"")
+        await it.files.rm("/out/a.png")
+        assert await leader.run_next() is None
+        await it.files.put("/in/b.png", b"b")
+        run = await leader.tick()
+        assert json.loads(leader.spec_of(run).env["RAFTOS_TRIGGER_DATA"]) == {"paths": ["/in/b.png"]}
+        for name in "cd":  # These arrive during that run.
+            await it.files.put(f"/{name}.png", b"")
+            await it.files.mv(f"/{name}.png", f"/in/{name}.png")
+            await leader.tick()
+        assert (await it.client.triggers.show("thumbs")).queued == 1
+        assert await leader.drive(run) == ["in/b.png"]
+        assert await leader.run_next() == ["in/c.png", "in/d.png"]
+        assert await leader.drive(await leader.tick(CHECK_ALL_MS)) == ["in/a.png"]
+
+    watch(scenario)
+
+
+@pytest.mark.parametrize("event", ["replace", "resume", "folder", "shared input", "cancelled run"])
+def test_all_files_are_checked_when_events_cannot_tell(watch, event):
+    async def scenario(it, leader):
+        triggers = it.client.triggers
+        await it.files.rm("/out/a.png")
+        if event == "replace":
+            await triggers.apply("thumbs", ["{}"], **WATCH, cpu=2, inputs=["raftos:///model"])
+        elif event == "resume":
+            await triggers.pause("thumbs")
+            await triggers.resume("thumbs")
+        elif event == "folder":
+            await it.files.mv("/in", "/away")
+            await it.files.mv("/away", "/in")
+        elif event == "shared input":
+            await it.files.put("/model", b"1")
+        else:
+            await it.files.put("/in/a.png", b"a")
+            await it.client.tasks.cancel(await leader.tick())
+            await it.files.put("/in/b.png", b"b")
+        assert "in/a.png" in await leader.run_next()
+
+    watch(scenario, inputs=["raftos:///model"])
+
+
+@pytest.mark.parametrize("repair", ["replace", "delete", "fire"])
+def test_failed_item_is_left_out_and_fails_the_trigger_until_it_is_repaired(watch, repair):
+    async def scenario(it, leader):
+        async def is_failing():
+            await leader.tick()
+            return (await it.client.triggers.show("thumbs")).failing
+
+        await it.files.put("/in/bad.png", b"bad")
+        assert await leader.run_next(failing) == ["in/bad.png"]
+        await it.files.put("/in/b.png", b"b")
+        assert await leader.run_next() == ["in/b.png"]
+        assert await is_failing()
+        if repair == "fire":
+            assert await leader.drive((await it.client.triggers.fire("thumbs")).id) == ["in/bad.png"]
+        elif repair == "replace":
+            await it.files.put("/in/bad.png", b"good")
+            assert await leader.run_next() == ["in/bad.png"]
+        else:
+            await it.files.rm("/in/bad.png")
+            assert await leader.run_next() == []
+        assert not await is_failing()
+
+    watch(scenario)
+
+
+def test_trigger_has_the_recipe_of_the_same_job(watch):
+    async def scenario(it, leader):
+        options = {"each_file": "/in/*.png", "env": {"SIZE": 4}}
+        assert (await it.plan(name="thumbs", **options)).counts == {"current": 1}
+        assert (await it.submit(reuse="thumbs", **options)).reused == 1
+        origin = (await it.files.stat("/out/a.png")).origin
+        assert (origin.kind, origin.name) == ("trigger", "thumbs")
+        assert agent_level(leader.spec_of((await it.client.triggers.fire("thumbs")).id)) == 14
+
+    watch(scenario, env={"SIZE": 4})
+
+
+@pytest.mark.parametrize(
+    ("source", "is_rejected"),
+    [
+        ({"event": "files.written", "prefix": "/in/"}, True),
+        ({"event": "files"}, True),
+        ({"event": "kv,files.moved", "prefix": "/i"}, True),
+        ({"event": "files.written", "prefix": "/in/READY"}, False),
+        ({"event": "files.written", "prefix": "/other/"}, False),
+        ({"event": "kv", "prefix": "go"}, False),
+    ],
+)
+def test_new_trigger_on_the_events_of_its_own_inputs_names_watch(play, source, is_rejected):
+    async def scenario(it):
+        options = WATCH | source | {"watch": False}
+        for define in (it.client.triggers.add, it.client.triggers.apply):
+            if is_rejected:
+                with pytest.raises(InvalidInput, match="--watch"):
+                    await define("thumbs", ["{}"], **options)
+            else:
+                await define("thumbs", ["{}"], **options)
+        assert len(await it.client.triggers.list()) == (not is_rejected)
+
+    play(scenario)
+
+
+def test_stored_trigger_on_its_own_inputs_can_be_applied_again(play, monkeypatch):
+    async def scenario(it):
+        options = WATCH | {"watch": False, "event": "files.written", "prefix": "/in/"}
+        with monkeypatch.context() as patch:
+            patch.setattr("raftos.client.triggers._fires_on_own_inputs", lambda *_: False)
+            await it.client.triggers.add("thumbs", ["{}"], **options)
+        assert (await it.client.triggers.apply("thumbs", ["{}", "200"], **options)).changes
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(
+    "options", [{"cron": "@daily"}, {"overlap": "skip"}, {"each_file": None}, {"output_to": None}]
+)
+def test_watch_rejects_what_contradicts_it(play, options):
+    async def scenario(it):
+        with pytest.raises(InvalidInput, match="--watch"):
+            await it.client.triggers.add("thumbs", ["{}"], **WATCH | options)
+
+    play(scenario)
