@@ -35,5 +35,4 @@ services() {
 }
 
 start_member() { raftos "$@" &> /tmp/member.log & member=$!; retry is_ready; }
-start_agent() { raftos start --agent --join http://127.0.0.1:4001 &> /tmp/agent.log & retry raftos node show db1; }
 stop_member() { kill $member; retry "! kill -0 $member"; }

@@ -18,6 +18,7 @@ from raftos.state.domains.agents import departed, drains
 from raftos.state.domains.agents.types import (
     AGENTS,
     ANSWERS,
+    ISOLATED,
     MAX_AGENTS,
     Agent,
     AgentDrained,
@@ -274,6 +275,12 @@ def with_labels(db: sqlite3.Connection, where: dict[str, str]) -> Iterator[Agent
     query = _ALL + " WHERE name = ifnull(?, name)" + " AND instr(more, ?)" * len(pairs)
     candidates = (_agent(db, *row) for row in db.execute(query, (where.get("node"), *pairs)))
     return (each for each in candidates if where.items() <= {**each.labels, "node": each.name}.items())
+
+
+def has_isolated_node(db: sqlite3.Connection, now_ms: int) -> bool:
+    """Whether a listed node is isolated, even one that is down."""
+    is_listed = f"{_ALL} WHERE name = ? AND NOT {departed.has_left(db, str(now_ms))}"
+    return any(db.execute(is_listed, (each.name,)).fetchone() for each in with_labels(db, {ISOLATED: "yes"}))
 
 
 def list_agents(db: sqlite3.Connection, query: List) -> Agents:

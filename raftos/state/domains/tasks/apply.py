@@ -27,7 +27,6 @@ from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, deposed
 from raftos.state.domains.access import Origin, principals, team_work
 from raftos.state.domains.access.team_work import WorkOwner
-from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.agents.former_names import exclusion_rejection
 from raftos.state.domains.tasks import cause_rows, notices, owners, parts
 from raftos.state.domains.tasks.admission import Admission
@@ -35,6 +34,7 @@ from raftos.state.domains.tasks.causes import UNREACHABLE, Cause, classify
 from raftos.state.domains.tasks.defaults import KEEPS_LOGS, PAUSES, PREEMPTIBLE
 from raftos.state.domains.tasks.drivers import inherits_uid
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
+from raftos.state.domains.tasks.isolation import confine
 from raftos.state.domains.tasks.lifecycle import (
     KEPT,
     Ended,
@@ -174,9 +174,10 @@ def apply_submit(
         return rejected
     spec = command.spec
     number = context.revision
+    is_exempt = False
     if origin is not None:
         origin = principals.bind(db, origin, context)
-        spec = with_isolation(db, spec, origin)
+        spec, is_exempt = confine(db, spec, origin, context)
     kept = StoredSubmission(
         spec=spec,
         priority=admission.capped(command.priority),
@@ -195,6 +196,7 @@ def apply_submit(
         and inherits_uid(db, command, origin),
         keeps_logs=spec.keep_logs or bool(context.counts.get(KEEPS_LOGS)),
         preemptible=not (service or session) and _is_preemptible(spec, context),
+        is_exempt=is_exempt,
     )
     _insert(db, command, kept, key, count, waits_for, context)
     notices.add(db, kept, command.key, context)
@@ -252,13 +254,6 @@ def _unfinished_dependencies(
         if not all_succeeded or (ending and context.level >= WHOLE_ARRAYS_SINCE):
             unfinished.append(number)
     return unfinished
-
-
-def with_isolation(db: sqlite3.Connection, spec: Spec, origin: Origin | None) -> Spec:
-    """Return the spec, restricted to isolated nodes if its submitter's tasks need them."""
-    if origin is None or not principals.needs_isolation(db, origin):
-        return spec
-    return msgspec.structs.replace(spec, where={**spec.where, ISOLATED: "yes"})
 
 
 def _pauses(spec: Spec, context: Context) -> bool:

@@ -126,6 +126,8 @@ class StoredSubmission(msgspec.Struct, frozen=True, omit_defaults=True):
     """By its spec or by the default. Only the former excludes older nodes."""
     preemptible: bool = False
     """By its spec or by the cluster's default. Only the former excludes nodes that cannot be preempted."""
+    is_exempt: bool = False
+    """It needs no isolated node, although a task submitted it (`isolation.py`)."""
 
 
 encode = msgspec.msgpack.Encoder().encode

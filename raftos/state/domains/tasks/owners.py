@@ -16,6 +16,7 @@ from raftos.state.domains.access import Credential, Origin, former_tokens, polic
 from raftos.state.domains.access.grants import Grants
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.agents.domain import find_agent
+from raftos.state.domains.tasks.isolation import needs_isolated_node
 from raftos.state.domains.tasks.lifecycle import (
     Ended,
     StoredSubmission,
@@ -138,7 +139,7 @@ def _permission_of(db: sqlite3.Connection, submission: int) -> _Permission:
         return _Permission(principals.budget_rejection(db, origin))
     if reason:
         return _Permission(reason)
-    return _Permission(None, spec.where.get(ISOLATED) != "yes" and principals.needs_isolation(db, origin))
+    return _Permission(None, needs_isolated_node(db, kept))
 
 
 def apply_cancel_revoked(db: sqlite3.Connection, command: CancelRevoked, context: Context) -> Result:

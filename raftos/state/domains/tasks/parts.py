@@ -38,7 +38,7 @@ class Part(NamedTuple):
 
     @property
     def role(self) -> Role:
-        if _is_trigger_driver(self.kept):
+        if is_trigger_driver(self.kept):
             return "trigger driver"
         return "flow driver" if run_of(self.kept.spec) else "work"
 
@@ -57,7 +57,7 @@ class Part(NamedTuple):
         return _flow_of(self.kept, self.key)
 
 
-def _is_trigger_driver(kept: StoredSubmission) -> bool:
+def is_trigger_driver(kept: StoredSubmission) -> bool:
     """Whether it is a trigger's run that only submits and follows other work."""
     spec = kept.spec
     if "RAFTOS_TRIGGER_NAME" not in spec.env:
@@ -94,7 +94,7 @@ def link(db: sqlite3.Connection, kept: StoredSubmission, key: str | None) -> str
         return part_of
     parent = task.partition(".")[0]
     row = db.execute("SELECT kept FROM submissions WHERE id = ?", (parent,)).fetchone()
-    if row is None or not _is_trigger_driver(decode_kept(row[0])):
+    if row is None or not is_trigger_driver(decode_kept(row[0])):
         return part_of
     part_of = part_of or f"run/{parent}"
     db.execute("UPDATE submissions SET part_of = ? WHERE id = ?", (part_of, parent))
