@@ -84,7 +84,8 @@ class Raftos:
 
     def log_in(self, role: str) -> None:
         """Use a new token with this role for later commands and load clients."""
-        self._environment["RAFTOS_TOKEN"] = self.cli("token", "create", "--role", role).strip()
+        policy = () if role == "admin" else ("--policy", "unrestricted")
+        self._environment["RAFTOS_TOKEN"] = self.cli("token", "create", "--role", role, *policy).strip()
 
     def _dev_status(self) -> dict[str, Any]:
         status: dict[str, Any] = json.loads(self.cli("dev", "status", "-o", "json"))
