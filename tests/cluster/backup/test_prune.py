@@ -67,7 +67,7 @@ def opened(target):
 
 
 def keep_newest(repository):
-    prune(repository, Retention(1), no_progress, cluster_ids=repository.cluster_ids(), dry_run=False)
+    return prune(repository, Retention(1), no_progress, cluster_ids=repository.cluster_ids(), dry_run=False)
 
 
 def size_of(target):
