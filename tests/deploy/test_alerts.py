@@ -76,7 +76,7 @@ def test_each_alarm_of_a_member_becomes_one_alert(tmp_path: Path) -> None:
     tests += [fired(alarm, {"a": 1, "b": 1}, node="n2") for alarm in names if alarm not in CLUSTER_ALARMS]
     tests += [
         fired(each, {"a": 1, "b": 1}, "warning")
-        for each in (alarms.TOKEN_EXPIRING, alarms.QUOTA_LOW, alarms.BACKUP_DAMAGED)
+        for each in (alarms.TOKEN_EXPIRING, alarms.QUOTA_LOW, alarms.BACKUP_DAMAGED, alarms.RECEIVER_FAILING)
     ]
     tests += [
         named(alarms.SERVICE_DOWN, "service_name", "critical", "The service web has no healthy instance"),

@@ -351,6 +351,14 @@ groups:
         annotations:
           summary: "Your certificate on {{ $labels.node }} expires soon or cannot be used"
           runbook: docs/operations/alarms.md#certificate
+      - alert: RaftosReceiverFailing
+        expr: max by (namespace, job, node) (raftos_warning{warning="RECEIVER_FAILING"}) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A member cannot deliver to alarm_webhook or heartbeat_url; raftos status says why"
+          runbook: docs/operations/alarms.md#receiver_failing
       - alert: RaftosQuotaLow
         expr: max by (namespace, job) (raftos_warning{warning="QUOTA_LOW"}) == 1
         for: 5m
