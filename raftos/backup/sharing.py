@@ -17,7 +17,7 @@ from typing import NamedTuple
 from raftos.backup.target import Target
 from raftos.common.backoff import backoff
 from raftos.common.textinput import WARNINGS
-from raftos.errors import Conflict, InvalidInput, NotFound
+from raftos.errors import Conflict, Denied, InvalidInput, NotFound, Unauthorized
 
 TURN_S = 6 * 3600.0
 """How long a writer waits for a shared target: as long as the chart lets another cluster's backup run."""
@@ -65,7 +65,13 @@ def clusters_to_prune(
     if of_cluster is not None:
         return {named_cluster(target, cluster_ids, of_cluster)}
     is_shared = len(cluster_ids) > 1
-    caller = find_caller(is_shared)
+    try:
+        caller = find_caller(is_shared)
+    except (Denied, Unauthorized) as error:  # A cluster has responded, and the backups may be another's.
+        raise Conflict(
+            f"cannot tell whether {target} has this cluster's backups, so nothing was pruned; log in again, "
+            f"or name a cluster with --of-cluster. The login failed: {error.message}"
+        ) from error
     if caller in cluster_ids:
         return {caller}
     if caller is not None:

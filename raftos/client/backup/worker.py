@@ -17,7 +17,7 @@ from raftos.client.files.bundler import Chunk
 from raftos.client.files.sender import Sender
 from raftos.client.snapshot import SnapshotSource
 from raftos.common.progress import OnPhase, Phase, ignore_phase
-from raftos.errors import RaftosError, Unavailable
+from raftos.errors import Denied, RaftosError, Unauthorized, Unavailable
 from raftos.rpc.chunks import LACKING, FindLacking
 from raftos.rpc.secrets import EXPORT, ExportKeys, StoreKeys
 from raftos.state.domains.files import MAX_CHUNKS, Needed, NeededChunks
@@ -76,9 +76,14 @@ class BackupWorker:
         self.report(Phase("waiting for the target"))
 
     def cluster_id(self, timeout_s: float | None) -> str | None:
-        """Return the cluster's id, or None if no member reports it. It needs no quorum."""
+        """Return the cluster's id, or None if no member responds, also without a quorum.
+
+        Raises Denied or Unauthorized if the login is not valid there.
+        """
         try:
             return self._start(asyncio.wait_for(fetch_status(self._core), timeout_s)).result().cluster_id
+        except (Denied, Unauthorized):
+            raise
         except (RaftosError, TimeoutError):
             return None
 

@@ -95,6 +95,19 @@ def test_prune_needs_no_cluster_unless_the_target_has_several(client, target, fo
     assert raftos(*prune, f"--of-cluster={OTHER}").stdout.split() == foreign[:1]
 
 
+def test_rejected_login_does_not_count_as_no_cluster(client, target, foreign, raftos, monkeypatch):
+    endpoint = client.status().nodes[0].endpoint
+    monkeypatch.setenv("RAFTOS_TOKEN", "ab" * 32)
+    prune = ("backup", "prune", str(target), "--keep=1", f"--endpoint={endpoint}")
+    rejected = raftos(*prune)
+    assert rejected.exit_code == 4
+    assert "--of-cluster" in rejected.stderr
+    with Client(endpoints=[endpoint]) as logged_out, pytest.raises(Conflict, match="--of-cluster"):
+        logged_out.backup.prune(target, keep=1)
+    assert [each.id for each in client.backup.list(target)] == foreign
+    assert raftos(*prune, f"--of-cluster={OTHER}").stdout.split() == foreign[:1]
+
+
 @pytest.mark.parametrize(("method", "options"), [("create", {}), ("prune", {"keep": 1})])
 def test_writers_of_a_shared_target_take_turns(client, target, foreign, monkeypatch, caplog, method, options):
     monkeypatch.setattr(sharing, "FIRST_PAUSE_S", 0.01)
