@@ -1,8 +1,13 @@
-"""Only the run of an admin's trigger submits work that needs no isolated node, and only if there is none."""
+"""Only the run of an admin's trigger submits work that needs no isolated node, and only among members."""
+
+from functools import partial
 
 import pytest
 
+from raftos.errors import Denied
 from raftos.levels import LEVEL, VERSION
+from raftos.member.auth import ownership
+from raftos.rpc.base import Identity
 from raftos.state.domains import agents, members, tasks, triggers
 from raftos.state.domains.access import CreateTeam, Origin, PutUser
 from raftos.state.domains.tasks import Assign, Assignment, Job, Spec, Submit, job_commands, task_of
@@ -18,7 +23,6 @@ def cluster(feeder):
     enabled(feeder.machine)
     feeder.ok(members.Register("id-m", "m", "http://127.0.0.1/m", "127.0.0.1:1", VERSION, LEVEL))
     feeder.ok(agents.Register(1, "id-m", "m"))
-    feeder.ok(agents.Register(1, "id-a", "a"))
     feeder.ok(PutUser("ann", "admin"))
     yield feeder
     feeder.machine.check()
@@ -50,15 +54,30 @@ def test_step_runs_on_any_node_but_cannot_pass_that_on(cluster):
     assert submit(cluster, Origin("user:ann", "user", f"task:{step.id}")).where == ISOLATED
 
 
-def test_run_on_an_agent_reaches_no_other_node(cluster):
-    origin = start_run(cluster, "a")
-    assert submit(cluster, origin).where == {"node": "a"}
-    assert submit(cluster, origin, where={"node": "m"}).where == {"node": "m", **ISOLATED}
+@pytest.mark.parametrize("node", ["m", "a"])
+def test_cluster_with_an_agent_exempts_nothing(cluster, node):
+    """An agent gets the credential of its attempt, and could leave work that a member's attempt continues."""
+    cluster.ok(agents.Register(1, "id-a", "a"))
+    assert submit(cluster, start_run(cluster, node)).where == ISOLATED
 
 
-def test_cluster_with_an_isolated_node_uses_it(cluster):
+def test_cluster_with_an_isolated_member_uses_it(cluster):
+    cluster.ok(members.Register("id-i", "i", "http://127.0.0.1/i", "127.0.0.1:2", VERSION, LEVEL))
     cluster.ok(agents.Register(1, "id-i", "i", labels=ISOLATED))
     assert submit(cluster, start_run(cluster)).where == ISOLATED
+
+
+@pytest.mark.parametrize("change", [tasks.Retry, partial(tasks.Extend, items=("other",))])
+def test_run_cannot_change_its_steps_once_an_agent_could_have_its_credential(cluster, change):
+    origin = start_run(cluster)
+    command = change(submit(cluster, origin).id)
+    attempt = (task_of(origin.delegate.removeprefix("task:")), 1)
+    who = Identity("ann", "user", principal="user:ann", attempt=attempt)
+    check = partial(ownership._check, cluster.machine._db, who, command)
+    check()
+    cluster.ok(agents.Register(1, "id-a", "a"))
+    with pytest.raises(Denied, match="is not isolated"):
+        check()
 
 
 def test_step_keeps_its_own_need_for_isolation(cluster):

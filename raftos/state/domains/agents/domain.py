@@ -277,10 +277,17 @@ def with_labels(db: sqlite3.Connection, where: dict[str, str]) -> Iterator[Agent
     return (each for each in candidates if where.items() <= {**each.labels, "node": each.name}.items())
 
 
-def has_isolated_node(db: sqlite3.Connection, now_ms: int) -> bool:
-    """Whether a listed node is isolated, even one that is down."""
-    is_listed = f"{_ALL} WHERE name = ? AND NOT {departed.has_left(db, str(now_ms))}"
-    return any(db.execute(is_listed, (each.name,)).fetchone() for each in with_labels(db, {ISOLATED: "yes"}))
+def has_only_unisolated_members(db: sqlite3.Connection, now_ms: int | None) -> bool:
+    """Whether no listed node is an agent or isolated, even if it is down. None is the last entry's time."""
+    has_left = departed.has_left(db) if now_ms is None else departed.has_left(db, str(now_ms))
+    is_former_member = "endpoint != '' AND state = 'down'"  # As after a restore. It never leaves.
+    is_agent = f"id NOT IN (SELECT id FROM members) AND NOT ({is_former_member})"  # noqa: S608
+    agents = f"{_ALL} WHERE {is_agent} AND NOT {has_left}"
+    if db.execute(agents).fetchone():
+        return False
+    listed = f"{_ALL} WHERE name = ? AND NOT {has_left}"
+    isolated = with_labels(db, {ISOLATED: "yes"})
+    return not any(db.execute(listed, (each.name,)).fetchone() for each in isolated)
 
 
 def list_agents(db: sqlite3.Connection, query: List) -> Agents:

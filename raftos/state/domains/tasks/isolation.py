@@ -1,9 +1,8 @@
 """Decides whether a submission is confined to isolated nodes.
 
-All work is, except an admin's own. There is one more exception: in a cluster without any isolated node, the
-run of an admin's trigger may submit its steps. That run has only raftos's own code, and already has the
-daemon's uid. Its steps gain no more than that uid gives, so they stay on its node unless that is a member,
-which has the cluster secret.
+All work is, except an admin's own. There is one more exception: if every node is a member that is not
+isolated, the run of an admin's trigger may submit its steps. That run has only raftos's own code, and already
+has a member's uid. An agent ends the exception, because any attempt of the run could give it the credential.
 """
 
 from __future__ import annotations
@@ -17,13 +16,13 @@ from raftos.levels import UNISOLATED_STEPS_SINCE
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.agents import ISOLATED
-from raftos.state.domains.agents.domain import find_agent, has_isolated_node
+from raftos.state.domains.agents.domain import has_only_unisolated_members
 from raftos.state.domains.tasks.lifecycle import StoredSubmission, decode_kept
 from raftos.state.domains.tasks.parts import is_trigger_driver
 from raftos.state.domains.tasks.spec import NUMBER_BITS, RUNNING, Spec, task_of
 
 _RUNNING = f"""
-SELECT kept, node FROM tasks JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
+SELECT kept FROM tasks JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
 WHERE tasks.id = ? AND state = {RUNNING}
 """
 
@@ -43,26 +42,21 @@ def with_isolation(db: sqlite3.Connection, spec: Spec, origin: Origin | None) ->
 
 def confine(db: sqlite3.Connection, spec: Spec, origin: Origin, context: Context) -> Confined:
     """Like `with_isolation`, with the exception for the steps of an admin's trigger."""
-    labels = _exempt_labels(db, origin, context.time_ms) if context.level >= UNISOLATED_STEPS_SINCE else None
-    if labels is None or any(spec.where.get(name, value) != value for name, value in labels.items()):
-        return Confined(with_isolation(db, spec, origin))
-    return Confined(replace(spec, where={**spec.where, **labels}), is_exempt=True)
+    if context.level >= UNISOLATED_STEPS_SINCE and is_exempt(db, origin, context.time_ms):
+        return Confined(spec, is_exempt=True)
+    return Confined(with_isolation(db, spec, origin))
 
 
-def _exempt_labels(db: sqlite3.Connection, origin: Origin, now_ms: int) -> dict[str, str] | None:
-    """Return the labels that confine the work of an admin's trigger instead; None for any other work."""
+def is_exempt(db: sqlite3.Connection, origin: Origin, now_ms: int | None = None) -> bool:
+    """Whether this is the run of an admin's trigger, and the exception holds. Apply must pass its time."""
     kind, _, task = origin.delegate.partition(":")
     row = db.execute(_RUNNING, (task_of(task),)).fetchone() if kind == "task" else None
     if row is None:
-        return None
+        return False
     driver = decode_kept(row[0])
     if not (is_trigger_driver(driver) and driver.origin and driver.origin.principal == origin.principal):
-        return None
-    node = find_agent(db, row[1])
-    if node is None or principals.needs_isolation(db, driver.origin) or has_isolated_node(db, now_ms):
-        return None
-    is_member = db.execute("SELECT 1 FROM members WHERE id = ?", (node.id,)).fetchone() is not None
-    return {} if is_member else {"node": node.name}
+        return False
+    return not principals.needs_isolation(db, driver.origin) and has_only_unisolated_members(db, now_ms)
 
 
 def needs_isolated_node(db: sqlite3.Connection, kept: StoredSubmission) -> bool:
