@@ -55,7 +55,9 @@ from raftos.client.teams import AsyncTeams
 from raftos.common.textinput import warn
 from raftos.errors import Conflict, Denied, NotFound, RaftosError
 from raftos.launcher.layout import task_ids
+from raftos.levels import UNISOLATED_STEPS_SINCE
 from raftos.rpc.access import WHOAMI, WhoAmI
+from raftos.rpc.cluster import STATUS, ShowStatus
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.tasks.job_commands import EMPTY_MANIFEST_SHA256
 from raftos.state.domains.tasks.types import TaskDetail
@@ -107,7 +109,7 @@ class OwnedRuns:
         note = hashlib.sha256(f"versions of {run}".encode()).hexdigest()
         with suppress(NotFound):
             run = (await self._files.cat(f"{self._store.folder}/{note}")).decode()
-        if await self._kv.get(self._key(run), default=None) is None:
+        if not await self._has_begun(task, run):
             manifest, contents = await fix_steps(self._core, manifest, self._owner, may_be_empty=True)
             contents[note] = _id_of(manifest).encode()
             status = await self._start(manifest, contents, None)
@@ -116,6 +118,23 @@ class OwnedRuns:
             has_failed = any(step.state in UNSUCCESSFUL for step in status.steps)
             status = await (self.retry if has_failed else self.resume)(run)
         return ScheduledRun(**msgspec.structs.asdict(status), plan=manifest.steps[0].plan)
+
+    async def _has_begun(self, task: str, run: str) -> bool:
+        """Whether an earlier attempt of a trigger's task has submitted a step of this run.
+
+        Only such a step proves that the run is from the task's plan. Other users may write the note that
+        names the run, and the pinned folder, whose files the task copies under its owner's name.
+        """
+        if await self._kv.get(self._key(run), default=None) is None:
+            return False
+        reader, _, _ = await self._verify(run)
+        prefix = f"flow/{reader.record.manifest}/"
+        # After a crash, the record may lack the steps.
+        steps = [*reader.details.values(), *await self._drivers.find_steps(prefix)]
+        if any(each.submitted_by == task and (each.key or "").startswith(prefix) for each in steps):
+            return True
+        # An older member does not report the submitter, but then the steps need an isolated node.
+        return ((await self._core.ask(STATUS, ShowStatus())).level or 0) < UNISOLATED_STEPS_SINCE
 
     async def drive(self, run: str, retried: Sequence[str] | None) -> None:
         """Submit the steps that no client submits, or retry the run except for the tasks in `retried`."""

@@ -547,6 +547,9 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
             "With `notify`: `due` until the work ends; then `posted`, `not needed` or `not posted: WHY`."
         ),
     ] = msgspec.UNSET
+    submitted_by: Annotated[
+        str | msgspec.UnsetType, described("The task that has submitted it with its credential.")
+    ] = msgspec.UNSET
     has_outputs: Annotated[
         bool | msgspec.UnsetType, described("Set if it has stored output files, even if they are gone.")
     ] = msgspec.UNSET
