@@ -47,6 +47,10 @@ def launch(cluster, task, node="m"):
     return cluster.ask(tasks.Show(task.id)).state
 
 
+def set_state(cluster, node, state):
+    cluster.machine._db.execute("UPDATE agents SET state = ? WHERE name = ?", (state, node))
+
+
 def test_step_runs_on_any_node_but_cannot_pass_that_on(cluster):
     step = submit(cluster, start_run(cluster), access="user")
     assert step.where == {}
@@ -59,6 +63,23 @@ def test_cluster_with_an_agent_exempts_nothing(cluster, node):
     """An agent gets the credential of its attempt, and could leave work that a member's attempt continues."""
     cluster.ok(agents.Register(1, "id-a", "a"))
     assert submit(cluster, start_run(cluster, node)).where == ISOLATED
+
+
+def test_agent_that_poses_as_a_former_member_gains_nothing(cluster):
+    cluster.ok(agents.Register(1, "id-a", "a", endpoint="http://127.0.0.1/a"))
+    origin = start_run(cluster, "a")
+    set_state(cluster, "a", "down")
+    assert submit(cluster, origin).where == ISOLATED
+
+
+def test_run_that_was_confined_stays_so(cluster):
+    """Its next attempt would continue whatever an agent has submitted in its name."""
+    origin = start_run(cluster)
+    cluster.ok(agents.Register(1, "id-a", "a"))
+    assert submit(cluster, origin).where == ISOLATED
+    set_state(cluster, "a", "down")
+    cluster.ok(agents.Forget("a"))
+    assert submit(cluster, origin).where == ISOLATED
 
 
 def test_cluster_with_an_isolated_member_uses_it(cluster):

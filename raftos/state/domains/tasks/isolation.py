@@ -21,9 +21,14 @@ from raftos.state.domains.tasks.lifecycle import StoredSubmission, decode_kept
 from raftos.state.domains.tasks.parts import is_trigger_driver
 from raftos.state.domains.tasks.spec import NUMBER_BITS, RUNNING, Spec, task_of
 
-_RUNNING = f"""
-SELECT kept FROM tasks JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
+_RUNNING_ON_MEMBER = f"""
+SELECT submissions.id, kept, part_of FROM tasks JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
 WHERE tasks.id = ? AND state = {RUNNING}
+    AND node IN (SELECT name FROM agents WHERE id IN (SELECT id FROM members))
+"""
+_OTHER_PARTS = """
+SELECT kept FROM submissions WHERE id IN (SELECT id FROM submissions WHERE part_of = ?) AND id != ?
+ORDER BY id DESC
 """
 
 
@@ -50,13 +55,20 @@ def confine(db: sqlite3.Connection, spec: Spec, origin: Origin, context: Context
 def is_exempt(db: sqlite3.Connection, origin: Origin, now_ms: int | None = None) -> bool:
     """Whether this is the run of an admin's trigger, and the exception holds. Apply must pass its time."""
     kind, _, task = origin.delegate.partition(":")
-    row = db.execute(_RUNNING, (task_of(task),)).fetchone() if kind == "task" else None
+    row = db.execute(_RUNNING_ON_MEMBER, (task_of(task),)).fetchone() if kind == "task" else None
     if row is None:
         return False
-    driver = decode_kept(row[0])
+    number, blob, part_of = row
+    driver = decode_kept(blob)
     if not (is_trigger_driver(driver) and driver.origin and driver.origin.principal == origin.principal):
         return False
-    return not principals.needs_isolation(db, driver.origin) and has_only_unisolated_members(db, now_ms)
+    if principals.needs_isolation(db, driver.origin) or not has_only_unisolated_members(db, now_ms):
+        return False
+    # A run continues its earlier steps, which an agent may have submitted if they were confined.
+    parts = (decode_kept(each) for (each,) in db.execute(_OTHER_PARTS, (part_of, number)))
+    own = (each for each in parts if each.origin and each.origin.delegate == origin.delegate)
+    latest = next(own, None)
+    return latest is None or latest.is_exempt
 
 
 def needs_isolated_node(db: sqlite3.Connection, kept: StoredSubmission) -> bool:
