@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from raftos.client.flows.plans import PLAN_FILE, read_plan
 from raftos.client.flows.records import RunRecord, record_key, step_records
+from raftos.errors import InvalidInput
 from raftos.state.domains import tasks
 from raftos.state.domains.tasks.owners import attempts_with_credentials
 from tests.trees import write
@@ -89,5 +90,21 @@ def test_other_run_of_the_owner_is_not_continued(play):
         async with driver:
             assert (await driver.flows.submit_scheduled(task.id)).id != other.id
         assert (await it.client.flows.show(other.id)).state == "cancelled"
+
+    play(scenario)
+
+
+def test_admins_trigger_whose_steps_need_a_secret_is_rejected(play):
+    """An admin's task credential can pass on no secret, so each run would fail."""
+
+    async def scenario(it):
+        await it.client.secrets.set("lab/key", "value")
+        write({"flow.toml": 'steps.a = { command = "true", secrets = ["lab/key"] }'})
+        job = {"script": "job.sh", "each_file": "/lab/in/*", "secrets": ["lab/key"]}
+        for options in ({"flow": "flow.toml"}, job):
+            with pytest.raises(InvalidInput, match=r"cannot pass the secret lab/key.*--team"):
+                await it.client.triggers.add("nightly", cron="@daily", **options)
+        assert not await it.client.triggers.list()
+        await it.client.triggers.add("lab--nightly", cron="@daily", flow="flow.toml")
 
     play(scenario)
