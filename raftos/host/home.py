@@ -49,7 +49,7 @@ from raftos.config import (
     with_port,
 )
 from raftos.encryption import fscrypt
-from raftos.encryption.storage import NodeStorage, declare_plaintext, locked, require_encrypted
+from raftos.encryption.storage import NodeStorage, declare_plaintext, locked
 from raftos.errors import Busy, Conflict, InvalidInput, LimitReached, NotEnabled, RaftosError, StartupError
 from raftos.host import address, retained
 from raftos.host.address import MemberAddress
@@ -507,8 +507,8 @@ class Home:
             endpoint=plan.endpoint,
             role=plan.role,
         )
-        if joined.encrypted and not NodeStorage.of(self.config_file).has_key:
-            require_encrypted(self.data, plan.name)
+        has_key = NodeStorage.of(self.config_file).has_key
+        voters = retained.accept_join(joined, plan.id, plan.name, self.data, is_settled=has_key)
         if plan.replaces is not None:
             self.reset(plan.replaces, retained.PURGED if plan.purge else ())
             retained.set_aside(self.data, plan.replaces)
@@ -522,7 +522,7 @@ class Home:
             plan,
             cluster=joined.cluster,
             cluster_id=joined.cluster_id,
-            voters=retained.peers_of(joined, plan.id),
+            voters=voters,
             joined=True,
             task_user=task_user,
         )

@@ -20,10 +20,11 @@ from raftos.common.mounts import require_no_mount
 from raftos.config import FIRST_ID_SUFFIX, Config, Voter, load, storage_id
 from raftos.config.env import ADDRESSES, IDENTITY, apply_overrides
 from raftos.encryption import fscrypt
+from raftos.encryption.storage import require_encrypted
 from raftos.errors import UNDECODABLE, StartupError
 
 if TYPE_CHECKING:
-    from raftos.rpc.cluster import Membership
+    from raftos.rpc.cluster import Joined, Membership
 
 CHUNKS = "files"
 VOLUMES = "agent/volumes"
@@ -171,6 +172,19 @@ def peers_of(membership: Membership, own_id: str) -> tuple[Voter, ...]:
         for each in membership.items
         if each.role != "none" and each.peer_address and each.id != own_id
     )
+
+
+def accept_join(
+    joined: Joined, own_id: str, name: str, data: Path, *, is_settled: bool = False
+) -> tuple[Voter, ...]:
+    """Check the response to any join or rejoin, and return the setting `voters`. Raises StartupError.
+
+    The senders enforce encryption only once the cluster requires it. `is_settled` says that the member's
+    settings have a key or `plaintext`, which its data directory does not show.
+    """
+    if joined.encrypted and not is_settled:
+        require_encrypted(data, name)
+    return peers_of(joined, own_id)
 
 
 def with_former_settings(config: Config, folder: Path) -> Config:

@@ -36,12 +36,11 @@ from raftos.config import Config, Start, Voter
 from raftos.encryption.storage import (
     declare_plaintext,
     is_declared_plaintext,
-    require_encrypted,
     will_encrypt,
 )
 from raftos.errors import REJOIN_ADVICE, Busy, Conflict, NotEnabled, RaftosError, StartupError
 from raftos.host.rejoin import retire
-from raftos.host.retained import peers_of
+from raftos.host.retained import accept_join
 from raftos.node.bootstrap import decision
 from raftos.node.bootstrap.folder import Folder
 from raftos.node.bootstrap.seeds import SeedClient
@@ -300,9 +299,7 @@ class Bootstrapper:
             return None
         finally:
             await core.close()
-        if joined.encrypted:
-            require_encrypted(self._folder.data, self._start.name)
-        others = peers_of(joined, self._own_id)
+        others = accept_join(joined, self._own_id, self._start.name, self._folder.data)
         return self._folder.save_membership(joined.cluster, joined.cluster_id, others, joined=True)
 
     async def _is_gone(self, core: Core, other: Known) -> bool:

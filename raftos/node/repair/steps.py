@@ -127,12 +127,11 @@ class Repairer:
                 new_id, config.name, config.effective_peer_address, config.effective_endpoint, repair.role
             )
             joined = await _retry(lambda: core.ask(JOIN, join))
+        voters = retained.accept_join(joined, new_id, config.name, data, is_settled=config.plaintext)
         retained.keep_damaged(data, retained.MEMBERSHIP, repair.label)
         retained.keep_storage_id(stored, data)
         retained.update_seat(file, new_id)
-        new = msgspec.structs.replace(
-            stored, member_id=new_id, voters=retained.peers_of(joined, new_id), joined=True
-        )
+        new = msgspec.structs.replace(stored, member_id=new_id, voters=voters, joined=True)
         if (
             new.effective_endpoint != stored.effective_endpoint
         ):  # A founder's came from its entry in `voters`.

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from raftos.config import load, save
 from raftos.consensus.journal import FileStorage, scrub
 from raftos.consensus.startup import open_data
+from raftos.encryption.storage import declare_plaintext
 from raftos.errors import StartupError
 from raftos.host.rejoin import retire
 from raftos.host.retained import drop_config, restore_config, with_former_settings
@@ -255,6 +256,32 @@ async def test_rejoined_founder_keeps_its_endpoint(record, tmp_path, monkeypatch
     rejoined = load(record.config_file)
     assert rejoined.member_id == repair.new_id
     assert rejoined.effective_endpoint == record.config.voters[0].endpoint
+
+
+@pytest.mark.parametrize("declaration", ["option", "setting"])
+async def test_rejoin_beside_an_encrypted_member_needs_a_key_or_plaintext(
+    record, tmp_path, monkeypatch, declaration
+):
+    """No member has recorded its disk, as at level 13, so the senders do not enforce encryption."""
+    shutil.rmtree(record.data)
+    record.data.mkdir()
+    record.begin("lost", "learner", rejoins=True)
+    repair = record.pending
+    async with (
+        Api(tmp_path / "cluster", names=["n2", "n3", "n1"]) as api,
+        restricted.client_of(api) as client,
+    ):
+        monkeypatch.setattr(steps.Repairer, "_client", lambda _: nullcontext(client._core))
+        await api.member.submit_own(agents.Register(1, "id-n3", "n3", labels={agents.ENCRYPTED: "yes"}), 1e9)
+        with pytest.raises(StartupError, match="n1 would store its data unencrypted"):
+            await steps.Repairer(record)._rejoin(repair, repair.new_id, is_resumed=False)
+        assert load(record.config_file).member_id == repair.member_id
+        if declaration == "option":
+            declare_plaintext(record.data)
+        else:
+            record.config = replace(record.config, plaintext=True)
+        await steps.Repairer(record)._rejoin(repair, repair.new_id, is_resumed=True)
+    assert load(record.config_file).member_id == repair.new_id
 
 
 async def test_rejoin_sends_no_heartbeat_if_another_agent_has_the_name(tmp_path, monkeypatch):
