@@ -73,6 +73,7 @@ def _draft_of(step: PlannedStep, flow: str, owner: Owner) -> Draft:
             arguments=step.arguments,
             recipe=Recipe(settings=step.digest),
             stored=step.stored,
+            script_sha256=step.script_sha256,
             local_inputs=dict(zip(step.arguments.get("items", ()), step.item_digests, strict=False)),
             uses_position=bool(step.stored and step.stored.each_file and step.stored.uses_position),
         )
@@ -85,6 +86,7 @@ def _draft_of(step: PlannedStep, flow: str, owner: Owner) -> Draft:
         arguments={**step.arguments, "env": step.arguments.get("env", {}) | passed_values(step)},
         recipe=step.recipe or Recipe(settings=step.digest),
         stored=step.stored,
+        script_sha256=step.script_sha256,
         uses_position=step.stored.uses_position,
         mode="update" if step.updates else "all",
         changed_paths=changes.paths,

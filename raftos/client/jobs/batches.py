@@ -24,14 +24,24 @@ from raftos.client.jobs.stored_inputs import FoundInputs, StoredRequest, find_in
 from raftos.client.jobs.stored_outputs import writers_of
 from raftos.client.tasks.arrays import split_array
 from raftos.common.backoff import backoff
+from raftos.common.textinput import warn
+from raftos.common.wording import first_names
 from raftos.errors import Conflict, NotEnabled
 from raftos.rpc.access import WHOAMI, WhoAmI
 from raftos.state.domains.tasks import pipeline_types as pipelines
 from raftos.state.domains.tasks.job_types import Batch, BatchMode, Recipe
-from raftos.state.domains.tasks.pipeline_types import ItemClaim, ItemRecord, Pipeline, SharedRecipe
+from raftos.state.domains.tasks.pipeline_types import (
+    ItemClaim,
+    ItemRecord,
+    Pipeline,
+    ResultWriter,
+    SharedRecipe,
+)
 
 OVERTAKEN_S = 60
 """How long a run begins again while other runs of its pipeline overtake it."""
+_MAX_NAMED_RESULTS = 3
+"""Enough to recognize them."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -44,6 +54,7 @@ class Draft:
     """For `tasks.submit`, with the values of all variables."""
     recipe: Recipe
     stored: StoredRequest | None
+    script_sha256: str = ""
     local_inputs: Mapping[str, str] = field(default_factory=dict)
     uses_position: bool = False
     mode: BatchMode = "all"
@@ -92,6 +103,11 @@ async def preview(core: Core, draft: Draft) -> Selection:
     run = _Run(core, draft)
     await run.pretend_to_begin()
     return await run.decide()
+
+
+def _left_out(results: set[str]) -> str:
+    names = first_names([*map(repr, sorted(results))], _MAX_NAMED_RESULTS)
+    return f"the job's own results are no inputs: {names}; to process them, give another --name or folder"
 
 
 class _Run:
@@ -146,7 +162,9 @@ class _Run:
     async def decide(self) -> Selection:
         draft = self._draft
         found = await find_inputs(self._core, draft.stored, draft.arguments, draft.changed_paths)
-        found = await self._without_own_results(found)
+        results = await self._own_results(found)
+        if results:
+            found = found.only([item for item in found.items if item not in results])
         recipe = await current_recipe(self._core, draft.recipe, draft.arguments, found)
         digests = input_digests(found.items, draft.local_inputs, found, uses_position=draft.uses_position)
         selection = Selection(found, recipe, digests, self._batch)
@@ -155,21 +173,31 @@ class _Run:
         # An inbox may have been emptied on purpose.
         may_be_empty = draft.may_be_empty or (self._mode == "update" and bool(self._records))
         if draft.stored and draft.stored.each_file and not (found.items or may_be_empty):
-            raise no_match(draft.stored.each_file)
+            raise no_match(draft.stored.each_file, _left_out(results) if results else "")
+        if results and self._mode == "all":
+            warn(_left_out(results))
         return selection
 
-    async def _without_own_results(self, found: FoundInputs) -> FoundInputs:
-        """Leave out the matches of `each_file` that the pipeline has stored in its folder."""
+    async def _own_results(self, found: FoundInputs) -> set[str]:
+        """Return the matches of `each_file` that are results of this work in its folder."""
         if self._pipeline is None:
-            return found
+            return set()
         prefix = self._pipeline.path.rstrip("/") + "/"
         inside = {
-            path.removeprefix(prefix): item for item, path in found.paths.items() if path.startswith(prefix)
+            match.path.removeprefix(prefix): item
+            for item, match in found.matches.items()
+            if match.path.startswith(prefix)
         }
         writers = await writers_of(self._core, self._pipeline.path, list(inside))
-        own = (self._pipeline.name, self._draft.owner.name)
-        results = {inside[name] for name, writer in writers.items() if (writer.name, writer.owner) == own}
-        return found.only([item for item in found.items if item not in results]) if results else found
+        return {inside[name] for name, writer in writers.items() if self._is_own(self._pipeline, writer)}
+
+    def _is_own(self, pipeline: Pipeline, writer: ResultWriter) -> bool:
+        """An update's script also runs under other names and owners, as when a trigger follows a job."""
+        draft = self._draft
+        has_same_script = bool(draft.script_sha256) and writer.script_sha256 == draft.script_sha256
+        if has_same_script and (writer.is_update or self._mode == "update"):
+            return True
+        return (writer.name, writer.owner) == (pipeline.name, draft.owner.name)
 
     def _shared_recipe(self, recipe: Recipe) -> SharedRecipe:
         variables = pipelines.variables_digest(self._draft.arguments.get("env") or {})
@@ -237,7 +265,9 @@ class _Run:
         found = selection.found
         digests = dict(zip(found.items, selection.digests, strict=True))
         for item in selection.plan.due if selection.plan else digests:
-            yield ItemClaim(item, input=digests[item], version=found.versions.get(item, 0))
+            match = found.matches.get(item)
+            version, content = (match.version, match.content) if match else (0, 0)
+            yield ItemClaim(item, input=digests[item], version=version, content=content)
         for item, record in self._records.items():
             if item in selection.kept and (record.is_contested or record.is_unlisted):
                 yield ItemClaim(item, "keep", task=record.task)

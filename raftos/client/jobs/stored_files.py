@@ -44,6 +44,14 @@ class Match(NamedTuple):
     stored: StoredFile
     version: int
 
+    @property
+    def path(self) -> str:
+        return self.stored[0]
+
+    @property
+    def content(self) -> int:
+        return self.stored[1]
+
 
 class _Entry(NamedTuple):
     name: str
@@ -69,6 +77,13 @@ async def files_at(core: Core, path: str, excludes: Excludes) -> StoredTable:
         is_folder = name.endswith("/")
         table[name.removesuffix("/")] = (inner, 0, "", False) if is_folder else _version_of(inner, found)
     return table
+
+
+def has_folder(path: str, folder: str, excludes: Excludes) -> bool:
+    """Whether `files_at` of a path includes this folder's files."""
+    if not f"{folder}/".startswith(f"{path}/"):
+        return False
+    return not _is_excluded(f"{posixpath.basename(path)}{folder.removeprefix(path)}/", excludes)
 
 
 async def files_matching(

@@ -52,10 +52,8 @@ class FoundInputs(NamedTuple):
     shared: layout.StoredTable
     own: Mapping[str, layout.StoredTable] = {}
     """The inputs of single items."""
-    paths: Mapping[str, str] = {}
-    """With `each_file`: the stored path of each item."""
-    versions: Mapping[str, int] = {}
-    """Likewise, its version number."""
+    matches: Mapping[str, Match] = {}
+    """With `each_file`: the stored file of each item."""
 
     def only(self, items: Sequence[str]) -> FoundInputs:
         return self._replace(items=items, own={item: self.own[item] for item in items if item in self.own})
@@ -97,8 +95,9 @@ def versions_in(table: layout.StoredTable) -> dict[str, str]:
     return {name: sha256 or str(content) for name, (_, content, sha256, _) in table.items()}
 
 
-def no_match(pattern: str) -> InvalidInput:
-    return InvalidInput(f"no stored file matches {pattern!r}, so nothing was submitted")
+def no_match(pattern: str, note: str = "") -> InvalidInput:
+    message = f"no stored file matches {pattern!r}, so nothing was submitted"
+    return InvalidInput(f"{message}; {note}" if note else message)
 
 
 async def find_inputs(
@@ -147,17 +146,16 @@ def fix_versions(request: StoredRequest, arguments: Mapping[str, Any], found: Fo
 def _by_item(matches: Mapping[str, Match], shared: layout.StoredTable) -> FoundInputs:
     """Make an item of each match. It is the file's path in the task, and never looks like an option."""
     own = {}
-    paths = {}
-    versions = {}
-    for name, (entry, version) in matches.items():
+    by_item = {}
+    for name, match in matches.items():
+        entry = match.stored
         other = shared.get(name)
         if other and other[0] != entry[0]:
             raise InvalidInput(f"the inputs {other[0]!r} and {entry[0]!r} would both be named {name!r}")
         item = f"./{name}" if name.startswith("-") else name
         own[item] = {} if other else {name: entry}
-        paths[item] = entry[0]
-        versions[item] = version
-    return FoundInputs([*own], shared, own, paths, versions)
+        by_item[item] = match
+    return FoundInputs([*own], shared, own, by_item)
 
 
 def _distribute(

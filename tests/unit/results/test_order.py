@@ -138,3 +138,15 @@ def test_result_in_place_is_not_processed_again_and_spares_a_newer_input(play):
         assert await it.contents("/in") == {"a": "1000"}
 
     play(scenario)
+
+
+def test_step_comes_after_the_step_that_it_waits_for(play):
+    async def scenario(it):
+        step = 'script = "job.sh"\noutput-to = "/out"\n'
+        write({"flow.toml": f'[steps.last]\n{step}after = ["first"]\n[steps.first]\n{step}'})
+        run = await it.client.flows.submit("flow.toml")
+        for name in ("first", "last"):
+            await it.finish(next(each.task for each in run.steps if each.name == name), writing(report=name))
+        assert await it.contents() == {"report": "last"}
+
+    play(scenario)

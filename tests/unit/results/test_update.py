@@ -4,8 +4,10 @@ import os
 
 import pytest
 
+from raftos.client.jobs import batches
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound
 from raftos.state.domains import files
+from raftos.state.domains.tasks import pipeline_expiry, pipeline_rows
 from raftos.state.domains.tasks import pipeline_types as pipelines
 from tests.trees import write
 from tests.unit.api.harness import advancing
@@ -14,6 +16,7 @@ from tests.unit.results.test_order import failing, writing
 pytestmark = pytest.mark.slow
 
 COUNTS = "SELECT (SELECT count(*) FROM pipelines), (SELECT count(*) FROM pipeline_items)"
+CURSOR = "SELECT checked_item FROM pipelines"
 
 
 def test_plan_names_the_cause_of_each_rerun(play):
@@ -329,5 +332,71 @@ def test_team_shares_a_pipeline_that_no_reader_or_outsider_can_probe(play):
                 await core.query(pipelines.CompareVariables(task.id, guess), dict)
         other = await it.submit(by=people.bob, **options | {"env": {"PIN": "9999"}})
         assert (await people.rex.tasks.show(other.id)).job.recipe == task.job.recipe
+
+    play(scenario)
+
+
+def test_result_of_another_item_with_the_same_recipe_is_not_the_own(play):
+    async def scenario(it):
+        async def update(item, **options):
+            options |= {"each_file": None, "items": [item], "update": True}
+            return await it.run(outputs=writing(report=item), **options)
+
+        for item in ("north", "south", "north"):
+            await update(item)
+            assert await it.contents() == {"report": item}
+        [clash] = await update("south", name="other")
+        assert clash.state == "failed"
+
+    play(scenario)
+
+
+def test_projects_that_begin_together_still_clash(play, monkeypatch):
+    async def scenario(it):
+        claim = batches._Run.claim
+
+        async def overtaken(run, selection):
+            monkeypatch.setattr(batches._Run, "claim", claim)
+            await it.run(script="one/job.sh", update=True)
+            await claim(run, selection)
+
+        write({"one/job.sh": "echo 1", "two/job.sh": "echo 2"})
+        await it.put(a="1")
+        monkeypatch.setattr(batches._Run, "claim", overtaken)
+        with pytest.raises(Conflict, match="one/job"):
+            await it.submit(script="two/job.sh", update=True)
+
+    play(scenario)
+
+
+def test_record_of_many_outputs_is_not_read_for_each_of_them(play, monkeypatch):
+    async def scenario(it):
+        pages = writing(**{f"page{number}": "" for number in range(20)})
+        await it.put(a="1")
+        await it.run(update=True, outputs=pages)
+        await it.files.put("/out/notes", b"")
+        reads = []
+        decode = pipeline_rows.decode_record
+        monkeypatch.setattr(pipeline_rows, "decode_record", lambda blob: reads.append(1) or decode(blob))
+        await it.files.mv("/in/a", "/in/renamed")
+        await it.run(update=True, outputs=pages)
+        assert len(reads) < 10
+
+    play(scenario)
+
+
+def test_expiry_of_records_with_many_outputs_takes_several_commands(play, monkeypatch):
+    advance = advancing(monkeypatch)
+    monkeypatch.setattr(pipeline_expiry, "OUTPUTS_PER_COMMAND", 2)
+
+    async def scenario(it):
+        await it.put(a="1", b="1")
+        await it.run(outputs=lambda task: {f"{task.item}/{number}": "" for number in range(2)})
+        advance(8)
+        await it.client.kv.put("tick", "")
+        for checked in ("in/a", "in/b", None):
+            await it.own(pipeline_expiry.ExpireRecords(1))
+            cursor = it.people.api.member.read_now(lambda db: db.execute(CURSOR).fetchone())
+            assert cursor == (checked,)
 
     play(scenario)

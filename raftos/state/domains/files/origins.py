@@ -68,6 +68,10 @@ class StoredOrigin(msgspec.Struct, frozen=True, array_like=True):
     recipe: bytes
     """A digest of the item's whole recipe; empty if that is unknown. No query returns it."""
 
+    def is_of(self, item: str | None, recipe: bytes) -> bool:
+        """Whether it is this item's result of this recipe. Items without input files have equal recipes."""
+        return (self.item, self.recipe) == (item, recipe)
+
 
 class Made(NamedTuple):
     run: StoredRun

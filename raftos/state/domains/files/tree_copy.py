@@ -6,8 +6,9 @@ One revision can name only 255 new entries (`tree.ID_BITS`), so each copied entr
 from __future__ import annotations
 
 import sqlite3
+from bisect import bisect_left, bisect_right
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from raftos.errors import InvalidInput
@@ -46,23 +47,32 @@ class PlannedEntry(NamedTuple):
     """The headers of the file that it replaces."""
 
 
-def check_folder(db: sqlite3.Connection, path: str, vacated: Collection[str] = ()) -> Rejected | None:
+def check_folder(db: sqlite3.Connection, path: str, vacated: Sequence[str] = ()) -> Rejected | None:
     """Reject a path that is not a folder, and cannot become one."""
     try:
         check_path(path)
     except InvalidInput as error:
         return Rejected(error.code, error.message)
     spot = _after_vacating(find(db, path), vacated)
-    if spot.file is not None and path not in vacated:
+    if spot.file is not None and not _has(vacated, path):
         return Rejected("conflict", f"{shown(path)} is a file, not a folder")
     return check_ancestors(spot)
 
 
-def _after_vacating(spot: Spot, vacated: Collection[str]) -> Spot:
+def _has(paths: Sequence[str], path: str) -> bool:
+    return bisect_left(paths, path) < bisect_right(paths, path)
+
+
+def _count_below(paths: Sequence[str], folder: str) -> int:
+    """Count the sorted paths below a folder. "0" is the character after the slash."""
+    return bisect_left(paths, f"{folder}0") - bisect_left(paths, f"{folder}/")
+
+
+def _after_vacating(spot: Spot, vacated: Sequence[str]) -> Spot:
     """Return a spot without the file or the folder that only the `vacated` files put in its way."""
-    if spot.obstacle in vacated:
+    if _has(vacated, spot.obstacle):
         return spot._replace(obstacle="")
-    if spot.folder and 0 < spot.folder.files == sum(path.startswith(f"{spot.path}/") for path in vacated):
+    if spot.folder and 0 < spot.folder.files == _count_below(vacated, spot.path):
         return spot._replace(folder=None)
     return spot
 
@@ -73,12 +83,12 @@ def plan_copy(
     to: str,
     max_entries: int,
     context: Context,
-    vacated: Collection[str] = (),
+    vacated: Sequence[str] = (),
 ) -> list[PlannedEntry] | Rejected:
     """Return the entries to write, or why one of them cannot be. A missing source has no entries.
 
-    If several sources have a file of one name, each has an entry. `vacated` has the paths of the files that
-    the caller deletes or replaces, which are in no entry's way.
+    If several sources have a file of one name, each has an entry. `vacated` has the sorted paths of the files
+    that the caller deletes or replaces, which are in no entry's way.
     """
     listed: list[tuple[str, Found]] = []
     for source in sources:
@@ -144,7 +154,7 @@ def _plan_file(
     to: str,
     growth: _Growth,
     context: Context,
-    vacated: Collection[str],
+    vacated: Sequence[str],
 ) -> PlannedEntry | Rejected:
     try:
         check_path(to)

@@ -84,7 +84,9 @@ def apply_claim_items(db: sqlite3.Connection, command: ClaimItems, context: Cont
         return Rejected("invalid", "the run has not begun, or its owner does not exist")
     context.expect_rows(len(command.items) * _ROWS_PER_CLAIM)
     row = row_of(db, pipeline)
-    records = {each.item: row and rows.load_record(db, row.id, each.item) for each in command.items}
+    if row and (clash := project_clash(row, pipeline, command.recipe)):  # It came after this run began.
+        return clash
+    records = _load_records(db, row, command, context)
     if row and any(_is_overtaken(row, command, each, records[each.item]) for each in command.items):
         return Rejected(
             "conflict", f"another run of {shown(pipeline.name)} is updating the folder; try again"
@@ -100,6 +102,18 @@ def apply_claim_items(db: sqlite3.Connection, command: ClaimItems, context: Cont
         _decide(record, command, each, context)
         rows.save_record(db, row.id, each.item, record, context)
     return Ok(Claimed(len(command.items)))
+
+
+def _load_records(
+    db: sqlite3.Connection, row: PipelineRow | None, command: ClaimItems, context: Context
+) -> dict[str, Record | None]:
+    records = {}
+    size_rows = 0
+    for each in command.items:
+        record = records[each.item] = row and rows.load_record(db, row.id, each.item)
+        size_rows += record.size_rows if record else 0
+        context.expect_rows(size_rows)
+    return records
 
 
 def _create(db: sqlite3.Connection, pipeline: Pipeline, context: Context) -> PipelineRow:
@@ -138,5 +152,5 @@ def _decide(record: Record, command: ClaimItems, claim: ItemClaim, context: Cont
         return
     record.is_file = claim.version > 0
     others = [each for each in record.claims if each.as_of != as_of]
-    own = Claim(as_of, _recipe_of(command, claim), claim.version)
+    own = Claim(as_of, _recipe_of(command, claim), claim.version, claim.content)
     record.claims = sorted([*others, own], key=lambda each: each.as_of)[-MAX_CLAIMS:]

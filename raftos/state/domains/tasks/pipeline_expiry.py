@@ -6,6 +6,7 @@ The results stay, with their origins. An input that returns after its record has
 from __future__ import annotations
 
 import sqlite3
+from contextlib import closing
 from typing import Annotated, ClassVar
 
 from raftos.levels import RESULTS_SINCE
@@ -18,6 +19,8 @@ from raftos.state.domains.tasks.types import Done
 KEEP_MS = 30 * 86_400_000
 """How long the record of a former input is retained, so that one that returns is still up to date."""
 RECORDS_PER_COMMAND = 300
+OUTPUTS_PER_COMMAND = 1_000
+"""A command ends with the record that reaches this number, because each output may be looked up."""
 PIPELINES_PER_ROUND = 10
 
 _DUE = "SELECT id FROM pipelines WHERE check_ms <= ? ORDER BY check_ms, id LIMIT ?"
@@ -48,21 +51,36 @@ def apply_expire_records(db: sqlite3.Connection, command: ExpireRecords, context
     folder, after = row
     has_folder = db.execute("SELECT 1 FROM file_folders WHERE id = ?", (folder,)).fetchone() is not None
     statement = _NEXT.format(">=" if after is None else ">")
-    found = db.execute(statement, (pipeline, after or "", RECORDS_PER_COMMAND)).fetchall()
-    for item, blob in found:
-        record = rows.decode_record(blob)
+    found, has_more = _page(db, statement, (pipeline, after or "", RECORDS_PER_COMMAND))
+    for item, record in found:
         if not has_folder or 0 < record.unlisted_ms <= context.time_ms - KEEP_MS:
             rows.drop_record(db, pipeline, item, context)
         elif not record.unlisted_ms and not _is_in_use(db, folder, item, record):
             record.unlisted_ms = context.time_ms
             rows.save_record(db, pipeline, item, record, context)
-    if len(found) == RECORDS_PER_COMMAND:
+    if has_more:
         db.execute(_CONTINUE, (found[-1][0], pipeline))
     elif db.execute("SELECT 1 FROM pipeline_items WHERE pipeline = ?", (pipeline,)).fetchone():
         db.execute(_FINISH, (context.time_ms + rows.CHECK_MS, pipeline))
     else:
         rows.drop_pipeline(db, pipeline, context)
     return Ok(Done([]))
+
+
+def _page(
+    db: sqlite3.Connection, statement: str, values: tuple[int, str, int]
+) -> tuple[list[tuple[str, Record]], bool]:
+    """Return the records that one command checks, and whether more may follow."""
+    found = []
+    outputs = 0
+    with closing(db.execute(statement, values)) as cursor:
+        for item, blob in cursor:
+            record = rows.decode_record(blob)
+            found.append((item, record))
+            outputs += len(record.outputs)
+            if outputs >= OUTPUTS_PER_COMMAND:
+                return found, True
+    return found, len(found) == RECORDS_PER_COMMAND
 
 
 def _is_in_use(db: sqlite3.Connection, folder: int, item: str, record: Record) -> bool:

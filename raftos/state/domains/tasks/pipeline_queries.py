@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import json
 import sqlite3
+from collections.abc import Callable
 from contextlib import closing
+from functools import cache
 
 from raftos.errors import Conflict
 from raftos.state.command import MAX_ROWS
 from raftos.state.domains.access import principals
 from raftos.state.domains.files.apply import decode_headers
 from raftos.state.domains.files.multipart_types import Walk
-from raftos.state.domains.files.origins import Made, OriginReader
+from raftos.state.domains.files.origins import Made, OriginReader, input_of
 from raftos.state.domains.files.queries import in_one_transaction
-from raftos.state.domains.files.tree import find
+from raftos.state.domains.files.tree import ROOT, find
 from raftos.state.domains.files.walk import walk
 from raftos.state.domains.tasks import pipeline_rows as rows
 from raftos.state.domains.tasks.claims import project_clash, row_of
@@ -68,7 +70,9 @@ def list_records(db: sqlite3.Connection, query: ListRecords) -> ItemRecords:
             if checked_rows >= ROWS_PER_PAGE:
                 return ItemRecords(items, more=True, files=files, recorded_files=recorded_files)
             record = rows.decode_record(blob)
-            outputs, count = _outputs_of(db, origins, pipeline, record)
+            outputs, count = _outputs_of(db, origins, pipeline, item, record)
+            if outputs == "edited" and _has_input_for_output(db, query.pipeline.path, item, record):
+                outputs = "lost"
             items.append(_compared(item, record, outputs, query.recipe))
             checked_rows += 1 + len(record.outputs)
             recorded_files += count
@@ -101,7 +105,7 @@ def _change_of(recipe: ItemRecipe | None, today: SharedRecipe) -> Change:
 
 
 def _outputs_of(
-    db: sqlite3.Connection, origins: OriginReader, pipeline: PipelineRow, record: Record
+    db: sqlite3.Connection, origins: OriginReader, pipeline: PipelineRow, item: str, record: Record
 ) -> tuple[Outputs, int]:
     """Return what has become of an item's outputs, and how many of them the folder has unchanged."""
     found: set[Outputs] = set()
@@ -113,19 +117,29 @@ def _outputs_of(
         if output.as_of < record.as_of:
             found.add("leftover" if is_unchanged else "whole")
         elif not is_unchanged:
-            found.add(_replacement(origins, newest, record))
+            found.add(_replacement(origins, newest, item, record))
     by_severity: tuple[Outputs, ...] = ("lost", "leftover", "edited")
     return next((each for each in by_severity if each in found), "whole"), count
 
 
-def _replacement(origins: OriginReader, newest: Newest | None, record: Record) -> Outputs:
+def _has_input_for_output(db: sqlite3.Connection, folder: str, item: str, record: Record) -> bool:
+    """Whether an item's result has replaced its input, and an input has replaced that result again."""
+    path = input_of(item)
+    prefix = folder.rstrip("/") + "/"
+    if not (record.is_file and path.startswith(prefix)):
+        return False
+    output = record.outputs.get(path.removeprefix(prefix))
+    return output is not None and not rows.unchanged(db, ROOT, {path[1:]: output})
+
+
+def _replacement(origins: OriginReader, newest: Newest | None, item: str, record: Record) -> Outputs:
     """Classify the file that has taken the place of an output."""
     if newest is None:
         return "lost"
     made = origins.find(newest.file, newest.content)
     if made is None:
         return "lost" if writer_in(decode_headers(newest.headers)) else "edited"
-    return "whole" if record.recipe and made.origin.recipe == record.recipe.digest else "lost"
+    return "whole" if record.recipe and made.origin.is_of(item, record.recipe.digest) else "lost"
 
 
 @in_one_transaction
@@ -138,6 +152,7 @@ def list_unrecorded(db: sqlite3.Connection, query: ListUnrecorded) -> Unrecorded
     own = (principals.number_of(db, query.pipeline.principal), query.pipeline.name)
     origins = OriginReader(db)
     page = walk(db, Walk(query.pipeline.path, after=query.after))
+    record_of = cache(lambda item: pipeline and rows.load_record(db, pipeline.id, item))
     names = []
     for entry in page.items:
         newest = rows.newest(db, folder.number, entry.name) if entry.version else None
@@ -146,20 +161,20 @@ def list_unrecorded(db: sqlite3.Connection, query: ListUnrecorded) -> Unrecorded
             is_unrecorded = writer_in(entry.headers) is not None
         else:
             is_own = (made.run.owner_number, made.run.name) == own
-            is_unrecorded = not _is_accounted_for(db, pipeline, entry.name, made, is_own=is_own)
+            is_unrecorded = not _is_accounted_for(db, record_of, entry.name, made, is_own=is_own)
         if is_unrecorded:
             names.append(entry.name)
     return Unrecorded(names, page.items[-1].name if page.more else None)
 
 
 def _is_accounted_for(
-    db: sqlite3.Connection, pipeline: PipelineRow | None, name: str, made: Made, *, is_own: bool
+    db: sqlite3.Connection, record_of: Callable[[str], Record | None], name: str, made: Made, *, is_own: bool
 ) -> bool:
     """Whether a record names a result, or it is the pipeline's result of an input that is gone."""
     item = made.origin.item
     if item is None:
         return False
-    record = pipeline and rows.load_record(db, pipeline.id, item)
+    record = record_of(item)
     if record is None:
         return is_own and made.run.has_files and not rows.has_input(db, item)
     return name in record.outputs
@@ -175,7 +190,8 @@ def find_writers(db: sqlite3.Connection, query: FindWriters) -> ResultWriters:
 
 def _writer_of(origins: OriginReader, newest: Newest) -> ResultWriter:
     if made := origins.find(newest.file, newest.content):
-        return ResultWriter(made.origin.task_name, made.run.name, made.run.owner)
+        run = made.run
+        return ResultWriter(made.origin.task_name, run.name, run.owner, run.script_sha256, run.updates)
     writer = writer_in(decode_headers(newest.headers))
     return ResultWriter(name_of(writer.task) if writer else "")
 

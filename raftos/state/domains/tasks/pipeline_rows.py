@@ -20,6 +20,8 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES, enabled_level
 
 CHECK_MS = 7 * 86_400_000
 """How often a pipeline is searched for records that have expired."""
+_OUTPUTS_PER_ROW = 10
+"""Decoding and encoding an output's entry takes a fraction of a statement's time."""
 
 _PIPELINE = "SELECT id, pipeline FROM pipelines WHERE folder = ? AND owner = ? AND name = ?"
 _NEW_PIPELINE = """
@@ -64,6 +66,8 @@ class Claim(msgspec.Struct, array_like=True):
     as_of: int
     recipe: ItemRecipe
     input_version: int
+    input_content: int
+    """Unlike its version number, this differs for another file at the item's path."""
     has_failed: bool = False
 
 
@@ -88,6 +92,11 @@ class Record(msgspec.Struct, array_like=True):
     """The latest run that has replaced the outputs as a set. No earlier run can store any."""
     unlisted_ms: int = 0
     """Since when the item is known to be no input any more; 0 while it is one."""
+
+    @property
+    def size_rows(self) -> int:
+        """About how many rows cost as much as reading and writing it."""
+        return 1 + len(self.outputs) // _OUTPUTS_PER_ROW
 
     def claim_of(self, as_of: int) -> Claim | None:
         return next((claim for claim in self.claims if claim.as_of == as_of), None)

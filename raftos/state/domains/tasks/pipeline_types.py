@@ -101,6 +101,7 @@ class ItemClaim(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_de
     ] = "run"
     input: Annotated[str, described("The digest of the item's own inputs.")] = ""
     version: Annotated[int, described("The version of the stored file that is the item, if any.")] = 0
+    content: Annotated[int, described("The id of that version's content.")] = 0
     task: Annotated[str, described("For `keep`: the task whose result is up to date.")] = ""
 
 
@@ -128,6 +129,7 @@ class ClaimItems(Command, frozen=True, tag="tasks.claim_items"):
             check_argument_size(each.item)
             check_text("digest", each.input, MAX_DIGEST_BYTES)
             check_number("version", each.version, 0)
+            check_number("content", each.content, 0)
             if each.action == "keep":
                 check_id(each.task)
 
@@ -224,6 +226,8 @@ class ResultWriter(msgspec.Struct, frozen=True, omit_defaults=True):
     task: str = ""
     name: str = ""
     owner: str = ""
+    script_sha256: str = ""
+    is_update: bool = False
 
 
 class ResultWriters(msgspec.Struct, frozen=True):

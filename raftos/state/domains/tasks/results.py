@@ -96,6 +96,7 @@ class ItemStore:
         self._item = first.item if has_record else None
         """None unless the pipeline has a record of it."""
         self._pipeline = rows.find_pipeline(db, self._folder, self._run.owner_number, self._run.name)
+        self._records: dict[str, Record | None] = {}
         self._record = self._record_of(self._item) or Record(is_file=self._run.has_files)
         self._claim: Claim | None = self._record.claim_of(self._run.as_of) if job and job.recipe else None
         """None if the recipe is unknown: the claim was withdrawn, or the job is a copy, which may differ."""
@@ -113,7 +114,7 @@ class ItemStore:
             return Note(Cause.SUPERSEDED, f"superseded by a later run, so the result of task {winner} stays")
         former = self._former_paths()
         entries = tree_copy.plan_copy(
-            self._db, list(sources), self._folder, MAX_OUTPUT_ENTRIES, self._context, vacated=former
+            self._db, list(sources), self._folder, MAX_OUTPUT_ENTRIES, self._context, vacated=sorted(former)
         )
         if isinstance(entries, Rejected):
             return entries
@@ -137,7 +138,9 @@ class ItemStore:
     def _record_of(self, item: str | None) -> Record | None:
         if self._pipeline is None or item is None:
             return None
-        return rows.load_record(self._db, self._pipeline.id, item)
+        if item not in self._records:
+            self._records[item] = rows.load_record(self._db, self._pipeline.id, item)
+        return self._records[item]
 
     def _is_superseded(self) -> bool:
         """Whether a later run has replaced the item's outputs as a set, or has found them up to date."""
@@ -178,15 +181,24 @@ class ItemStore:
             return True
         if replaced is None:
             return False
+        if self._is_other_input(path, replaced):
+            return True
         if replaced.writer is None:
-            version = self._claim.input_version if self._claim else 0
-            is_input = version > 0 and path == origins.input_of(self._item or "")
-            return is_input and replaced.newest.version != version
+            return False
         submission = replaced.writer.task >> NUMBER_BITS
         if submission >= self._context.revision:  # The header is from another cluster.
             return False
         as_of = replaced.made.run.as_of if replaced.made else submission
         return (as_of, submission) > (self._run.as_of, self._submission)
+
+    def _is_other_input(self, path: str, replaced: _Replaced) -> bool:
+        """Whether it is at the item's own path, and neither what this run has read nor a result of that."""
+        if not (self._run.has_files and self._item and path == origins.input_of(self._item)):
+            return False
+        if replaced.made and replaced.made.origin.item == self._item:
+            return False
+        claim = self._record.claim_of(self._run.as_of)  # A copy of a job reads the same inputs.
+        return claim is None or claim.input_content != replaced.newest.content
 
     def _check_clashes(
         self, files: list[PlannedEntry], sources: Mapping[str, Attempt], replaced: Mapping[str, _Replaced]
@@ -220,7 +232,7 @@ class ItemStore:
         """Whether it is another pipeline's result, and the two would keep replacing each other's."""
         if self._is_same_pipeline(made.run) or not (self._run.updates or made.run.updates):
             return False
-        return self._claim is None or self._claim.recipe.digest != made.origin.recipe
+        return self._claim is None or not made.origin.is_of(self._item, self._claim.recipe.digest)
 
     def _is_sibling(self, made: Made | None) -> bool:
         """Whether it is the result of another item that this run has skipped, and that is still an input."""
