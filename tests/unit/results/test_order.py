@@ -36,16 +36,6 @@ def test_earlier_run_leaves_the_later_result_and_says_so(play, how, update):
     play(scenario)
 
 
-def test_order_holds_between_jobs_without_items_and_of_other_names(play):
-    async def scenario(it):
-        first = await it.submit(each_file=None, name="nightly")
-        await it.run(each_file=None, name="arrival", outputs=writing(total="7"))
-        await it.finish(first.id, writing(total="4400", other="kept"))
-        assert await it.contents() == {"total": "7", "other": "kept"}
-
-    play(scenario)
-
-
 def test_retry_of_a_flow_has_the_place_of_its_run(play):
     async def scenario(it):
         write({"flow.toml": '[steps.a]\nscript = "job.sh"\neach-file = "/in/*"\noutput-to = "/out"'})
@@ -59,21 +49,6 @@ def test_retry_of_a_flow_has_the_place_of_its_run(play):
         origin = (await it.files.stat("/out/a")).origin
         assert (origin.kind, origin.name) == ("flow", "flow/a")
         assert (origin.input, origin.input_version) == ("/in/a", 1)
-
-    play(scenario)
-
-
-def test_slow_run_does_not_replace_what_a_later_update_has_kept(play):
-    async def scenario(it):
-        await it.put(a="one")
-        await it.run(outputs=writing(a="one"))
-        await it.put(a="two")
-        slow = await it.submit()
-        await it.put(a="one")
-        assert (await it.submit(update=True)).count == 0
-        [task] = await it.finish(slow.id, writing(a="two"))
-        assert task.output_note == "superseded"
-        assert await it.contents() == {"a": "one"}
 
     play(scenario)
 

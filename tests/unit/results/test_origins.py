@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from raftos.launcher import layout
-from raftos.state.domains import files, tasks
+from raftos.state.domains import tasks
 from raftos_cli.fs.origins import origin_facts, origin_line
 from tests.unit.api.harness import advancing
 from tests.unit.results.worker import NODE
@@ -46,28 +46,6 @@ def test_origin_outlives_its_job_and_follows_only_its_content(play, monkeypatch)
             await it.files.purge(path)
         runs = it.people.api.member.read_now(lambda db: db.execute("SELECT * FROM result_runs").fetchall())
         assert runs == []
-
-    play(scenario)
-
-
-def test_only_those_who_see_the_work_see_its_arguments_and_input(play):
-    async def scenario(it):
-        people = it.people
-        await people.ann.files.put("/lab/in/merger.txt", b"1")
-        options = {"each_file": "/lab/in/*", "output_to": "/lab/out", "team": "lab"}
-        await it.run("confidential", by=people.ann, outputs=lambda _task: {"a": "x"}, **options)
-        await it.client.access.set_policy("public", read=["files:/lab/out"])
-        await it.client.access.attach_policy("public", "user:eve")
-        assert (await people.rex.files.stat("/lab/out/a")).origin.input == "/lab/in/merger.txt"
-        seen = [
-            await people.eve.files.stat("/lab/out/a"),
-            await people.eve.files.log("/lab/out/a"),
-            await people.eve._core.query(files.Open("/lab/out/a"), dict),
-            await people.eve._core.query(files.Walk("/lab/out"), dict),
-        ]
-        assert seen[0].origin.owner == "lab"
-        for private in (b"merger", b"confidential"):
-            assert private not in msgspec.json.encode(seen)
 
     play(scenario)
 

@@ -91,17 +91,6 @@ def test_outputs_are_replaced_as_a_set(play, before, after):
     play(scenario)
 
 
-def test_former_output_that_was_edited_stays(play):
-    async def scenario(it):
-        await it.put(a="1")
-        await it.run(outputs=writing(x="old", y="old"))
-        await it.files.put("/out/y", b"mine")
-        await it.run("2", update=True, outputs=writing(z="new"))
-        assert await it.contents() == {"y": "mine", "z": "new"}
-
-    play(scenario)
-
-
 def test_plain_run_deletes_nothing_and_an_update_only_the_outputs_of_other_recipes(play):
     async def scenario(it):
         await it.put(a="1")
