@@ -114,7 +114,8 @@ class History:
         self.cli("dev", "restart", leader)
 
     def restore(self):
-        """The backup has the waiting jobs, which run again in the new cluster."""
+        """The backup has the records, and the waiting jobs, which run again in the new cluster."""
+        before = self.plan()
         self.cli("backup", "create", Path("backup").absolute())
         for job in self.waiting:  # Their processes would outlive the old cluster.
             with suppress(Conflict):
@@ -123,8 +124,12 @@ class History:
         self.home /= "restored"
         self.monkeypatch.setenv("RAFTOS_HOME", str(self.home))
         self.cli("backup", "restore", Path("backup").absolute(), "--detach")
-        self.cli("quota", "set", "tasks.scheduling", "1")
         self.client = Client(timeout_s=60)
+        assert self.plan() == before
+        self.cli("quota", "set", "tasks.scheduling", "1")
+
+    def plan(self):
+        return self.client.jobs.plan("job.sh", ["{}", self.argument], each_file="/in/*", output_to="/out")
 
     def close(self):
         self.client.close()
