@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import argparse
+import asyncio
+import os
 import shutil
 import subprocess
 import sys
@@ -12,15 +14,20 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, chdir, closing
 from functools import partial
 from pathlib import Path
+from unittest.mock import patch
 
 from bench.compute.jobs import wall_s
 from bench.harness.figures import HEAD, Row, line, median, parse_when_idle
 from bench.harness.raftos_cluster import Raftos
-from raftos import Client
+from raftos import AsyncClient, Client
+from raftos.client.contexts import resolve
+from raftos.client.flows.records import ACTIVE
+from raftos.launcher.layout import LAUNCHER_LABEL
+from raftos_cli.bench.tasks import ACTING, acting, report
 from tests.compat.releases import PREVIOUS, build
 
-ROUNDS = 5
-BATCH_ITEMS = 200
+ROUNDS = 3
+BATCH_ITEMS = 100
 WAIT_S = 300
 POLL_S = 0.02
 SCRIPT = 'cp "$1" "$RAFTOS_OUTPUT"\n'
@@ -94,12 +101,8 @@ def arrival_s(client: Client, folder: str) -> float:
 
 def against_empty_folder(cluster: Raftos) -> Row:
     for name in ("full", "empty"):
-        cluster.cli(
-            "trigger", "add", name, "--replace", "--watch", "--script", "copy.sh", *options(name), "--", "{}"
-        )
-    endpoints = [each.endpoint for each in cluster.nodes()]
-    token = cluster.cli("token", "create", "--role", "admin").strip()
-    with Client(endpoints, token=token) as client:
+        cluster.cli("trigger", "add", name, "--watch", "--script", "copy.sh", *options(name), "--", "{}")
+    with Client() as client:
         what = "one arrival until its result, against an empty folder"
         row = compared(what, partial(arrival_s, client, "full"), partial(arrival_s, client, "empty"), 1.5)
     for name in ("full", "empty"):
@@ -123,34 +126,50 @@ def against_previous_release(directory: Path) -> Row:
         return compared(f"a batch of {BATCH_ITEMS} with `--output-to`, against 0.12.0", *batches, 1.1)
 
 
-def rows(directory: Path, home: Path, count: int, *, only_fills: bool) -> Iterator[Row]:
+async def fill(count: int) -> None:
+    """Store inputs and their results. A simulated node reports the tasks, whose outputs are ready."""
+    async with AsyncClient(timeout_s=WAIT_S) as client:
+        await client.files.put_many([(f"/full/{number}", str(number).encode()) for number in range(count)])
+        job = await client.jobs.submit(
+            "copy.sh", ["{}"], each_file="/full/*", output_to="/full-out", name="full", where=ACTING
+        )
+        folder = await client.jobs.folder(job.id)
+        outputs = [
+            (f"{folder}/{task.id}/1/output/{Path(task.item or '').name}", b"result")
+            async for task in client.tasks.list(submission=job.id)
+        ]
+        await client.files.put_many(outputs)
+        labels = {**ACTING, LAUNCHER_LABEL: "yes"}
+        async with acting(resolve(None, None, None), 1, {"cpu": 200_000}, labels) as actors:
+            while (await client.tasks.show(job.id)).state in ACTIVE:
+                await report(actors)
+                await asyncio.sleep(POLL_S)
+        await client.machines.drain("dry-0")
+
+
+def rows(directory: Path, count: int) -> Iterator[Row]:
     Path("copy.sh").write_text(SCRIPT)
-    write_files(Path("full"), count)
-    with closing(Raftos(home)) as cluster:
+    home = directory / "home"
+    with closing(Raftos(home)) as cluster, patch.dict(os.environ, RAFTOS_HOME=str(home)):
         cluster.start()
-        cluster.cli("fs", "sync", "full", "/full")
-        update(cluster, "--retries", "3")
-        if not only_fills:
-            yield against_snakemake(cluster, count)
-            yield against_empty_folder(cluster)
-    if not only_fills:
-        yield against_previous_release(directory)
+        asyncio.run(fill(count))
+        if f"{count:,} up to date" not in update(cluster, "--dry-run"):
+            raise RuntimeError("some items are out of date, so the figures would not be comparable")
+        yield against_snakemake(cluster, count)
+        yield against_empty_folder(cluster)
+    yield against_previous_release(directory)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("items", type=int, nargs="?", default=20_000)
-    parser.add_argument("--home", type=Path, help="keep the cluster here, so that its items run only once")
-    parser.add_argument("--fill", action="store_true", help="only run the items, for a later run with --home")
     arguments = parse_when_idle(parser)
-    if not (arguments.fill or shutil.which("snakemake")):
+    if not shutil.which("snakemake"):
         sys.exit("Snakemake is missing; run `pip install snakemake`")
-    with tempfile.TemporaryDirectory() as name:
-        home = (arguments.home or Path(name, "home")).absolute()
-        print(HEAD)
-        with chdir(name):
-            for row in rows(Path(name), home, arguments.items, only_fills=arguments.fill):
-                print(line(row), flush=True)
+    print(HEAD)
+    with tempfile.TemporaryDirectory() as name, chdir(name):
+        for row in rows(Path(name), arguments.items):
+            print(line(row), flush=True)
 
 
 if __name__ == "__main__":
