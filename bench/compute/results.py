@@ -82,7 +82,7 @@ def wait_for(condition: Callable[[], object]) -> None:
     deadline_s = time.monotonic() + WAIT_S
     while not condition():
         if time.monotonic() > deadline_s:
-            raise RuntimeError("a trigger has not done its work; see `raftos trigger ls`")
+            raise RuntimeError(f"the cluster has not reached the expected state within {WAIT_S} s")
         time.sleep(POLL_S)
 
 
@@ -144,7 +144,13 @@ async def fill(count: int) -> None:
             while (await client.tasks.show(job.id)).state in ACTIVE:
                 await report(actors)
                 await asyncio.sleep(POLL_S)
-        await client.machines.drain("dry-0")
+
+
+def remove_simulated_node() -> None:
+    """Remove the agent, which would keep an admin's trigger from running its steps."""
+    with Client() as client:
+        wait_for(lambda: client.machines.show("dry-0").state == "down")
+        client.machines.forget("dry-0")
 
 
 def rows(directory: Path, count: int) -> Iterator[Row]:
@@ -153,6 +159,7 @@ def rows(directory: Path, count: int) -> Iterator[Row]:
     with closing(Raftos(home)) as cluster, patch.dict(os.environ, RAFTOS_HOME=str(home)):
         cluster.start()
         asyncio.run(fill(count))
+        remove_simulated_node()
         if f"{count:,} up to date" not in update(cluster, "--dry-run"):
             raise RuntimeError("some items are out of date, so the figures would not be comparable")
         yield against_snakemake(cluster, count)
