@@ -49,6 +49,8 @@ MAX_LEFTOVERS = 1_000
 """Of one item. A script that writes dated names would otherwise grow its record with every run."""
 _MAX_COMMIT_CHARACTERS = 80
 """A SHA-256 in hex with `-dirty`. The variable can have any value."""
+_ROWS_PER_ITEM = 100
+"""An item's lookups take as long as changing this many rows, and one report can end a thousand items."""
 
 
 class Attempt(NamedTuple):
@@ -81,6 +83,7 @@ class ItemStore:
         self, db: sqlite3.Connection, kept: StoredSubmission, first: Attempt, context: Context
     ) -> None:
         assert kept.spec.output_to is not None
+        context.count_rows(_ROWS_PER_ITEM)
         self._db = db
         self._context = context
         self._kept = kept
