@@ -42,7 +42,7 @@ def member_of(commit, home):
 
 
 @pytest.mark.nightly
-@pytest.mark.timeout(400)
+@pytest.mark.timeout(1_200)  # Each statement takes a new process, which has a deadline of its own.
 def test_migration_survives_a_kill_at_every_statement(tmp_path):
     formats, hashes = set(), set()
     for statement in range(1_000):
