@@ -23,10 +23,13 @@ from raftos import AsyncClient, Client
 from raftos.client.contexts import resolve
 from raftos.client.flows.records import ACTIVE
 from raftos.launcher.layout import LAUNCHER_LABEL
+from raftos.state.domains.tasks import CORE
 from raftos_cli.bench.tasks import ACTING, acting, report
 from tests.compat.releases import PREVIOUS, build
 
 ROUNDS = 3
+BATCH_ROUNDS = 9
+"""Single rounds differ by 20%, and the bound is 10%."""
 BATCH_ITEMS = 100
 WAIT_S = 300
 POLL_S = 0.02
@@ -56,9 +59,11 @@ def write_files(directory: Path, count: int) -> None:
         (directory / str(number)).write_text(str(number))
 
 
-def compared(what: str, ours: Callable[[], float], peer: Callable[[], float], wanted: float) -> Row:
+def compared(
+    what: str, ours: Callable[[], float], peer: Callable[[], float], wanted: float, rounds: int = ROUNDS
+) -> Row:
     """Time both in turns. The first turn only warms up."""
-    turns = [(ours(), peer()) for _ in range(ROUNDS + 1)][1:]
+    turns = [(ours(), peer()) for _ in range(rounds + 1)][1:]
     ratios = [own_s / peer_s for own_s, peer_s in turns]
     ours_s, peer_s = map(median, zip(*turns, strict=True))
     return Row(what, ours_s, "s", peer_s, wanted, at_most=True, spread=(min(ratios), max(ratios)))
@@ -123,7 +128,8 @@ def against_previous_release(directory: Path) -> Row:
             batches.append(
                 partial(wall_s, partial(cluster.cli, "run", "copy.sh", *options("batch"), "--", "{}"))
             )
-        return compared(f"a batch of {BATCH_ITEMS} with `--output-to`, against 0.12.0", *batches, 1.1)
+        what = f"a batch of {BATCH_ITEMS} with `--output-to`, against 0.12.0"
+        return compared(what, batches[0], batches[1], 1.1, BATCH_ROUNDS)
 
 
 async def fill(count: int) -> None:
@@ -140,7 +146,7 @@ async def fill(count: int) -> None:
         ]
         await client.files.put_many(outputs)
         labels = {**ACTING, LAUNCHER_LABEL: "yes"}
-        async with acting(resolve(None, None, None), 1, {"cpu": 200_000}, labels) as actors:
+        async with acting(resolve(None, None, None), 1, {"cpu": 10 * CORE}, labels) as actors:
             while (await client.tasks.show(job.id)).state in ACTIVE:
                 await report(actors)
                 await asyncio.sleep(POLL_S)

@@ -179,8 +179,8 @@ async def report(actors: Sequence[Actor]) -> None:
     async def end(actor: Actor) -> None:
         # Send an extra heartbeat with the results, alongside the agent's pending long poll.
         async with semaphore:
-            actor.end_all()
             while actor.held:
+                actor.end_all()
                 await _heartbeat(actor)
 
     await asyncio.gather(*map(end, actors))
