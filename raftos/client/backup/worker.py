@@ -80,8 +80,13 @@ class BackupWorker:
 
         Raises Denied or Unauthorized if the login is not valid there.
         """
+
+        async def fetch() -> str | None:
+            async with asyncio.timeout(timeout_s):
+                return (await fetch_status(self._core)).cluster_id
+
         try:
-            return self._start(asyncio.wait_for(fetch_status(self._core), timeout_s)).result().cluster_id
+            return self._start(fetch()).result()
         except (Denied, Unauthorized):
             raise
         except (RaftosError, TimeoutError):
