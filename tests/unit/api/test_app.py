@@ -413,7 +413,7 @@ def test_internal_commands_are_not_exposed(tmp_path: Path) -> None:
         "agents.lead", "agents.register", "agents.mark", "agents.expire",
         "tasks.assign_new", "tasks.preempt", "tasks.evict",
         "tasks.assign", "tasks.recall", "tasks.start", "tasks.finish", "tasks.lose", "tasks.explain",
-        "tasks.archive", "tasks.notify", "tasks.post_notice",
+        "tasks.archive", "tasks.expire_records", "tasks.notify", "tasks.post_notice",
         "tasks.settle", "tasks.trim", "access.use", "access.expire", "access.derive_token",
         "access.set_password", "access.record_uses",
         "audit.note", "audit.trim", "access.revoke_agent",

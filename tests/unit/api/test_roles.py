@@ -157,6 +157,7 @@ def test_password_login_returns_a_token_with_the_users_role(tmp_path: Path) -> N
         me = (await api.get("/v1/whoami", authorization=header)).json
         assert me == {
             "teams": [],
+            "principal": "user:ann",
             "works_as": "",
             "name": "ann",
             "role": "operator",
