@@ -67,15 +67,38 @@ def _unquote(text: str) -> str:
 
 
 def typed(value: dict[str, Any], kind: type[T], *, from_text: bool = False) -> T:
-    """Convert `value` to `kind`; `from_text` parses numbers and booleans from strings. Raises
-    InvalidInput.
+    """Convert `value` to `kind`; `from_text` parses numbers and booleans from strings, and arrays and
+    objects from JSON. Raises InvalidInput.
     """
+    if from_text:
+        names = _structured_fields(kind) & value.keys()  # type: ignore[arg-type] # mypy: a type is hashable
+        value = value | {name: _parse_json_parameter(name, value[name]) for name in names}
     convert_bytes = _bytes_converter(kind)  # type: ignore[arg-type] # mypy: a type is hashable
     try:
         plain = convert_bytes(value) if convert_bytes else value
         return msgspec.convert(plain, kind, strict=not from_text)
     except msgspec.ValidationError as error:
         raise InvalidInput(_error_message(error)) from None
+
+
+@cache
+def _structured_fields(kind: type) -> frozenset[str]:
+    """Return the names of a struct's fields that are arrays or objects."""
+    info = inspect.type_info(kind)
+    assert isinstance(info, inspect.StructType)
+    names = set()
+    for field in info.fields:
+        field_type = field.type.type if isinstance(field.type, inspect.Metadata) else field.type
+        if isinstance(field_type, inspect.StructType | inspect.CollectionType):
+            names.add(field.encode_name)
+    return frozenset(names)
+
+
+def _parse_json_parameter(name: str, text: str) -> Any:
+    try:
+        return msgspec.json.decode(text)
+    except UNDECODABLE as error:
+        raise InvalidInput(f"`{name}` is not JSON: {error}") from None
 
 
 def decode_msgpack(body: bytes, kind: type[T]) -> T:
