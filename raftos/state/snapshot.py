@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from raftos.common.durable import sync_folder
 from raftos.errors import StartupError
-from raftos.levels import unknown, unreadable
+from raftos.levels import FORMAT, unknown, unreadable
 from raftos.state import db_files
 from raftos.state.clock import wall_of
 from raftos.state.digest import digest_of
@@ -61,10 +61,11 @@ def copied(path: Path) -> Copied:
         # State files written by older versions may lack the table `clock`.
         has_clock = db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'clock'").fetchone()
         row = db.execute(_STAMP.format(wall_of("time_ms") if has_clock else "time_ms")).fetchone()
-        required = db.execute(_IS_SET, (ENCRYPTION_REQUIRED,)).fetchone()
-    if row is None:
-        raise sqlite3.DatabaseError("it holds no state")
-    applied_index, time_ms, revision, state_hash, state_format, cluster_id = row
+        if row is None:
+            raise sqlite3.DatabaseError("it holds no state")
+        applied_index, time_ms, revision, state_hash, state_format, cluster_id = row
+        # A newer format may lack the table. Such a state can be backed up, but not opened.
+        required = db.execute(_IS_SET, (ENCRYPTION_REQUIRED,)).fetchone() if state_format <= FORMAT else None
     size_bytes = path.stat().st_size
     return Copied(
         applied_index=applied_index,
