@@ -137,7 +137,7 @@ def rotate(
 @node_options
 @pass_invocation
 def status(run: Invocation, local: bool, data_dir: Path | None, config: Path | None) -> None:
-    """Show which nodes are encrypted, and whether the cluster requires it.
+    """Show which nodes are encrypted, and whether that is required.
 
     With --local, --data-dir or --config, prints unencrypted, converting, locked or unlocked.
     """
