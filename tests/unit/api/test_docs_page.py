@@ -101,7 +101,8 @@ def test_files_are_not_cached_in_memory(tmp_path: Path) -> None:
         kept, peak = tracemalloc.get_traced_memory()
         tracemalloc.stop()
         assert peak > 400 * 1024
-        assert kept < 250 * 1024
+        compressed = await api.get("/openapi.json", **{"accept-encoding": "gzip"})
+        assert kept - len(compressed.body) < 250 * 1024, "only the compressed description is cached"
 
     run(tmp_path, scenario)
 
