@@ -33,4 +33,10 @@ def test_every_struct_with_a_long_header_is_known():
         and (kind.__struct_config__.omit_defaults or any(each.default is msgspec.UNSET for each in fields))
     }
     only_in_query_responses = {"Task", "TaskDetail"}
-    assert long - only_in_query_responses == {"Spec", "PutService", "ServiceRecord", "TriggerRecord"}
+    assert long - only_in_query_responses == {
+        "Spec",
+        "PutService",
+        "ServiceRecord",
+        "StoredSubmission",
+        "TriggerRecord",
+    }

@@ -48,6 +48,7 @@ MODELS = [
             "Notify": "the model's tasks have no room to notify",
             "PostNotice": "the model's tasks have no room to notify",
             "Archive": "the model's tasks have no keys or names",
+            "BeginRun ClaimItems ExpireRecords": "the model has no output folders; see tests/unit/results",
             "Trim": "it deletes the tasks whose attempts the model checks",
         },
     ),
