@@ -56,7 +56,10 @@ def bearer(token):
 async def call(api, headers, name, fields):
     method, path = ROUTES[name]
     if method == "GET":
-        return await api.get(f"{path}?{urlencode(fields)}", **headers)
+        texts = {
+            key: json.dumps(each) if isinstance(each, dict | list) else each for key, each in fields.items()
+        }
+        return await api.get(f"{path}?{urlencode(texts)}", **headers)
     return await api.post(path, fields, **headers)
 
 
