@@ -194,9 +194,9 @@ def test_scheduled_flow_is_refused_until_there_is_an_isolated_node(node, client,
     task = client.tasks.wait(client.triggers.fire("flow").id)
     assert task.exit_code == 4
     assert client.flows.list() == before
-    refused = node.cli("trigger", "add", "other", "--cron", "@yearly", "--flow", "f/flow.toml")
-    assert refused.exit_code == 4
-    assert "isolated" in refused.stderr
+    by_admin = node.cli("trigger", "add", "other", "--cron", "@yearly", "--flow", "f/flow.toml")
+    assert by_admin.exit_code == 0, "an admin needs no isolated node in a cluster without agents"
+    client.triggers.remove("other")
     assert len(client.triggers.list()) == 1
 
     write({"f/total.sh": "cp steps/parts.json $RAFTOS_RESULT"})
