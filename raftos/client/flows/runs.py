@@ -123,11 +123,12 @@ class OwnedRuns:
         """Whether an earlier attempt of a trigger's task has submitted a step of this run.
 
         Only such a step proves that the run is from the task's plan. Other users may write the note that
-        names the run, and the pinned folder, whose files the task copies under its owner's name.
+        names the run.
         """
         if await self._kv.get(self._key(run), default=None) is None:
             return False
-        reader, _, _ = await self._verify(run)
+        reader = await self._open(run)
+        await reader.read()
         prefix = f"flow/{reader.record.manifest}/"
         # After a crash, the record may lack the steps.
         steps = [*reader.details.values(), *await self._drivers.find_steps(prefix)]

@@ -52,5 +52,14 @@ class InputTimes:
         return _encode(layout.Order(ages=shared, shards=hashes)), dict(zip(hashes, encoded, strict=True))
 
 
+def is_order(content: bytes) -> bool:
+    """Whether a file is a `layout.Order` or one of its shards, and cannot also be read as something else."""
+    try:
+        fields = msgspec.json.decode(content, type=dict[str, int | list[str] | dict[str, int]])
+    except msgspec.DecodeError:
+        return False
+    return fields.keys() == {"ages", "shards"} or all(isinstance(age, int) for age in fields.values())
+
+
 def _encode(value: Mapping[str, object]) -> bytes:
     return msgspec.json.encode(value, order="sorted")

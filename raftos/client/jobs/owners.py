@@ -6,6 +6,7 @@ the files are staged first.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -14,6 +15,7 @@ from raftos.errors import Denied, NotEnabled, NotFound
 from raftos.launcher.layout import user_folder
 from raftos.rpc.access import WHOAMI, WhoAmI
 from raftos.state.domains.access.team_types import ListTeams, Teams, check_team_name, team_prefix
+from raftos.state.domains.access.types import ListTokens, ListUsers, Token, Tokens, User, Users
 from raftos.state.domains.services import PutService, ServiceDetail, ShowService
 from raftos.state.domains.triggers import PutTrigger, ShowTrigger, TriggerDetail
 
@@ -87,8 +89,17 @@ class Owners:
         return (await self._core.ask(WHOAMI, WhoAmI())).role == "admin"
 
     async def runs_as_admin(self, owner: Owner) -> bool:
-        """Whether the tasks that the caller submits for an owner have an admin's rights."""
-        return not owner.is_team and await self.is_admin()
+        """Whether the work that the caller submits or defines for an owner has an admin's rights."""
+        if owner.is_team or not await self.is_admin():
+            return False
+        if not owner.principal:
+            return True
+        holders: Sequence[User | Token] = (
+            (await self._core.query(ListUsers(), Users)).items
+            if owner.principal.startswith("user:")
+            else (await self._core.query(ListTokens(), Tokens)).items
+        )
+        return any(each.name == owner.name and each.role == "admin" for each in holders)
 
     async def _stored(self, command: PutService | PutTrigger) -> ServiceDetail | TriggerDetail | None:
         """Return what a command replaces; None if it creates something."""

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from raftos.client.files import AsyncFiles
 from raftos.client.files.upload import Progress
+from raftos.client.jobs.order import is_order
 from raftos.client.jobs.owners import Owner
 from raftos.client.tasks.output import gather
 from raftos.errors import Conflict, NotFound, RaftosError
@@ -61,17 +62,25 @@ class JobStore:
                 sent_bytes += outcome.size_bytes
 
     async def copy(self, source: str, hashes: Sequence[str]) -> None:
-        """Copy the contents that are missing from the staging folder out of a pinned folder."""
-        folder = self.folder
-        stored = {entry.name async for entry in self._files.ls(source)}
-        hashes = sorted(stored.union(hashes))  # The orders of inputs are not among the hashes.
+        """Stage the contents with these hashes, and the orders of inputs, from a pinned folder.
 
-        async def stage(sha256: str) -> None:
-            if not await self._reuse(f"{folder}/{sha256}", sha256):
-                await self._files.cp(f"{source}/{sha256}", f"{folder}/{sha256}")
+        Nothing else is copied. Other users may write to the pinned folder, and a copy's author is the owner,
+        who trusts a flow's manifest of their own.
+        """
+        planned = set(hashes)
+        names = sorted(planned | {entry.name async for entry in self._files.ls(source)})
 
-        for at in range(0, len(hashes), BATCH):
-            await gather(map(stage, hashes[at : at + BATCH]))
+        async def stage(name: str) -> None:
+            path = f"{self.folder}/{name}"
+            if name not in planned:
+                content = await self._files.cat(f"{source}/{name}")
+                if is_order(content):
+                    await self.upload(self.folder, {name: content})
+            elif not await self._reuse(path, name):
+                await self._files.cp(f"{source}/{name}", path)
+
+        for at in range(0, len(names), BATCH):
+            await gather(map(stage, names[at : at + BATCH]))
 
     async def _reuse(self, path: str, sha256: str) -> bool:
         """Return whether a staged file has this hash, and if so postpone its expiry when that is due."""

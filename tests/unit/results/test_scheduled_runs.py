@@ -9,8 +9,9 @@ from msgspec.structs import replace
 
 from raftos.client.flows.plans import PLAN_FILE, read_plan
 from raftos.client.flows.records import RunRecord, record_key, step_records
-from raftos.errors import InvalidInput
-from raftos.state.domains import tasks
+from raftos.errors import Conflict, InvalidInput, NotFound
+from raftos.launcher import layout
+from raftos.state.domains import agents, tasks
 from raftos.state.domains.tasks.owners import attempts_with_credentials
 from tests.trees import write
 from tests.unit.api.restricted import client_of
@@ -58,7 +59,7 @@ def test_later_attempt_continues_the_same_run(play):
 
 
 def test_manifest_of_another_user_is_not_submitted(play):
-    """The task copies its pinned folder, and so becomes the author of all that is in it."""
+    """The task would become the author of whatever it copied from its pinned folder."""
 
     async def scenario(it):
         await it.client.access.attach_policy("unrestricted", "user:eve")
@@ -76,6 +77,8 @@ def test_manifest_of_another_user_is_not_submitted(play):
         async with driver:
             run = await driver.flows.submit_scheduled(task.id)
         assert "./job.sh" in (await it.client.tasks.show(run.steps[0].task)).command
+        with pytest.raises((Conflict, NotFound)):
+            await it.client.flows.resume(record.id)
 
     play(scenario)
 
@@ -106,5 +109,19 @@ def test_admins_trigger_whose_steps_need_a_secret_is_rejected(play):
                 await it.client.triggers.add("nightly", cron="@daily", **options)
         assert not await it.client.triggers.list()
         await it.client.triggers.add("lab--nightly", cron="@daily", flow="flow.toml")
+
+    play(scenario)
+
+
+def test_admin_cannot_replace_a_users_trigger_that_no_node_may_run(play):
+    async def scenario(it):
+        await it.put(a="a")
+        await it.client.access.attach_policy("unrestricted", "user:eve")
+        await it.people.eve.triggers.add("nightly", ["true"], cron="@daily")
+        await it.own(agents.Register(1, NODE, NODE, labels={layout.CLI_LABEL: "yes"}))
+        with pytest.raises(Conflict, match="needs an isolated node"):
+            await it.client.triggers.apply(
+                "nightly", ["{}"], script="job.sh", each_file="/in/*", cron="@daily"
+            )
 
     play(scenario)
