@@ -23,6 +23,7 @@ header followed by any blocks is a valid gzip stream. The stream is endless, so 
 from __future__ import annotations
 
 import zlib
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -50,7 +51,7 @@ _WITH_VALUE = CONTENTS - {TAKEN, POSTED}
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 
 
-class Filter(msgspec.Struct, frozen=True):
+class Filter(msgspec.Struct, frozen=True, cache_hash=True):
     """Selects the events that a watcher receives.
 
     `topics` holds event types; None matches all. `prefix` and `subject` match the key, path or name that an
@@ -122,17 +123,28 @@ def topics_of(text: str) -> frozenset[str]:
     return frozenset(event_types)
 
 
-def subjects_of(batches: Sequence[EventBatch]) -> frozenset[str]:
-    """Return the keys, paths and names that these events are about, to skip unaffected watchers."""
-    subjects = set()
-    for entry in batches:
-        for _, event in _decode(entry.body):
+def events_of(batches: Sequence[EventBatch]) -> list[dict[str, Any]]:
+    return [event for entry in batches for _, event in _decode(entry.body)]
+
+
+class Subjects:
+    """The keys, paths and names that some events are about, to skip unaffected watchers."""
+
+    def __init__(self, events: Sequence[dict[str, Any]]) -> None:
+        subjects = set()
+        for event in events:
             subjects.add(str(event[EVENTS[event["type"]]]))
             if event["type"] in LOCK_EVENTS:
                 subjects.add(LOCKED + event["name"])
             elif event["type"] == "files.moved":  # A watcher's permissions may cover only the new path.
                 subjects.add(event["to"])
-    return frozenset(subjects)
+        self._sorted = sorted(subjects)
+
+    def may_match(self, event_filter: Filter) -> bool:
+        """Whether one of the events can pass a filter's prefix or subject."""
+        start = event_filter.subject or event_filter.prefix
+        at = bisect_left(self._sorted, start)
+        return at < len(self._sorted) and self._sorted[at].startswith(start)
 
 
 def render(batches: Sequence[EventBatch], event_filter: Filter) -> bytes:

@@ -12,10 +12,10 @@ The life cycle of a watcher:
 **No gaps or duplicates.** A watcher reads its last page and goes live in one iteration of the event loop.
 Entries are applied on the same loop, so none can be applied in between.
 
-**Many watchers.** Watchers with the same filter form a group, for which each block of events is rendered
-once. Blocks are delivered in time slices of a few milliseconds, and a round that takes over a millisecond is
-followed by a proportional pause. A thousand watchers therefore cannot starve consensus; they get fewer,
-larger blocks.
+**Many watchers.** Watchers with the same filter form a group. Each block of events is rendered once for all
+groups that request the same, and whose grants show the same part of it. Blocks are delivered in time slices
+of a few milliseconds, and a round that takes over a millisecond is followed by a proportional pause. A
+thousand watchers therefore cannot starve consensus; they get fewer, larger blocks.
 
 **Slow watchers** block no others: a watcher whose buffer is full is disconnected, and resumes from its last
 id.
@@ -30,7 +30,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter, defaultdict, deque
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from contextlib import suppress
 
 import msgspec
@@ -43,7 +43,8 @@ from raftos.api.routes.domains import consistency_of
 from raftos.common.background import Jobs
 from raftos.errors import Compacted, Denied, InvalidInput, LimitReached, NotReady, RaftosError, SlowWatcher
 from raftos.member.member import Member
-from raftos.member.policy.events import audience_of, check_watch, narrows_watch
+from raftos.member.policy.events import Audience, audience_of, check_watch, narrows_watch
+from raftos.member.policy.views import Views
 from raftos.rpc.base import Identity
 from raftos.state.domains.access.grants import Grants
 from raftos.state.events import EventBatch, Page
@@ -103,7 +104,11 @@ class Watcher(msgspec.Struct, eq=False):
 class WatcherGroup:
     """Up-to-date watchers with the same filter and encoding; events are rendered once for all of them."""
 
-    def __init__(self) -> None:
+    def __init__(self, wanted: sse.Filter, *, gzip: bool) -> None:
+        self.wanted = wanted
+        self.gzip = gzip
+        self.requested = msgspec.structs.replace(wanted, audience=None)
+        self.audience = wanted.audience if isinstance(wanted.audience, Audience) else None
         self.watchers: set[Watcher] = set()
         self.last_sent_at = time.monotonic()
 
@@ -117,6 +122,8 @@ class Streams:
         self._watchers: set[Watcher] = set()
         self._identities: Counter[Identity] = Counter()
         self._groups: dict[tuple[sse.Filter, bool], WatcherGroup] = {}
+        self._prefix_lengths: set[int] = set()
+        """The lengths of all read grants that the live watchers have, or had since the last one left."""
         self._pending: list[EventBatch] = []
         self._deliveries: deque[tuple[Watcher, bytes]] = deque()
         self._round: asyncio.Handle | None = None
@@ -258,7 +265,11 @@ class Streams:
         self._render()
         self._announce_members()
         self._schedule()
-        group = self._groups.setdefault((watcher.options.wanted, watcher.options.gzip), WatcherGroup())
+        options = watcher.options
+        group = self._groups.setdefault(
+            (options.wanted, options.gzip), WatcherGroup(options.wanted, gzip=options.gzip)
+        )
+        self._prefix_lengths.update(map(len, watcher.identity.grants.read))
         group.watchers.add(watcher)
         self._member.machine.tells_contents |= watcher.options.wanted.values
         watcher.send(self._bookmark(self._endpoints if watcher.options.wants_members else ""))
@@ -274,6 +285,7 @@ class Streams:
         if not self._watchers and self._ticker is not None:
             self._ticker.cancel()
             self._ticker = None
+            self._prefix_lengths.clear()
             self._member.consensus.watching(False)
 
     def _remove_from_group(self, watcher: Watcher) -> None:
@@ -307,29 +319,39 @@ class Streams:
         batches, self._pending = self._pending, []
         if not batches:
             return
-        groups = self._groups_for(batches)
         try:
-            batches = self._with_stored_contents(batches, [event_filter for event_filter, _ in groups])
+            alike = self._alike_for(batches)
+            batches = self._with_stored_contents(batches, [groups[0].wanted for groups in alike])
         except RaftosError as error:
             for watcher in self._watchers:
                 watcher.end(error)
             return
-        for (event_filter, gzip), group in groups.items():
+        for groups in alike:
             try:
-                data = sse.render(batches, event_filter)
+                data = sse.render(batches, groups[0].wanted)
             except RaftosError as error:
-                for watcher in group.watchers:
-                    watcher.end(error)
+                for group in groups:
+                    for watcher in group.watchers:
+                        watcher.end(error)
                 continue
             if data:
-                self._enqueue(group, data, gzip=gzip)
+                self._enqueue(groups, data)
 
-    def _groups_for(self, batches: list[EventBatch]) -> dict[tuple[sse.Filter, bool], WatcherGroup]:
-        """Return the groups, except those of one exact key or name that no event concerns."""
-        if all(event_filter.subject is None for event_filter, _ in self._groups):
-            return self._groups
-        subjects = {None, *sse.subjects_of(batches)}
-        return {key: group for key, group in self._groups.items() if key[0].subject in subjects}
+    def _alike_for(self, batches: list[EventBatch]) -> list[list[WatcherGroup]]:
+        """Collect the groups that get the same bytes, without the unconcerned ones. Raises NotReady."""
+        if len(self._groups) == 1:
+            return [list(self._groups.values())]
+        events = sse.events_of(batches)
+        subjects = sse.Subjects(events)
+        concerned = [group for group in self._groups.values() if subjects.may_match(group.wanted)]
+        if not any(group.audience for group in concerned):
+            return [[group] for group in concerned]
+        views = Views(events, self._prefix_lengths, self._member.read_now)
+        alike: defaultdict[Hashable, list[WatcherGroup]] = defaultdict(list)
+        for group in concerned:
+            view = None if group.audience is None else views.of(group.audience)
+            alike[group.requested, group.gzip, view].append(group)
+        return list(alike.values())
 
     def _with_stored_contents(self, batches: list[EventBatch], filters: list[sse.Filter]) -> list[EventBatch]:
         """Read the messages and lock holders that the filters need, once for all. Raises NotReady.
@@ -348,11 +370,13 @@ class Streams:
             batches, lambda event: any(event_filter.needs_content(event) for event_filter in needy)
         )
 
-    def _enqueue(self, group: WatcherGroup, data: bytes, *, gzip: bool) -> None:
-        """Queue one rendered block for every watcher of a group."""
-        group.last_sent_at = time.monotonic()
-        block = chunk(sse.deflate(data) if gzip else data)
-        self._deliveries += [(watcher, block) for watcher in group.watchers]
+    def _enqueue(self, groups: Sequence[WatcherGroup], data: bytes) -> None:
+        """Queue one rendered block for every watcher of groups with the same encoding."""
+        now = time.monotonic()
+        block = chunk(sse.deflate(data) if groups[0].gzip else data)
+        for group in groups:
+            group.last_sent_at = now
+            self._deliveries += [(watcher, block) for watcher in group.watchers]
 
     def _deliver_slice(self) -> None:
         """Send queued event data to watchers for one time slice.
@@ -403,9 +427,9 @@ class Streams:
         self._check_access()
         self._render()  # Send pending events before any progress event that covers them.
         self._announce_members()
-        for (_, gzip), group in self._groups.items():
+        for group in self._groups.values():
             if group.last_sent_at <= now - IDLE_S:
-                self._enqueue(group, self._bookmark(), gzip=gzip)
+                self._enqueue([group], self._bookmark())
         self._schedule()
 
     def _announce_members(self) -> None:

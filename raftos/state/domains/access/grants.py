@@ -113,7 +113,7 @@ class Grants(msgspec.Struct, frozen=True, cache_hash=True):
             return False
         if not self.restricted and kind != "secret":
             return True
-        return _covers(self.write if mode == "write" else self.read, _normalized(kind, name))
+        return _covers(self.write if mode == "write" else self.read, comparable(kind, name))
 
     def _is_out_of_scope(self, mode: Mode, secret: str) -> bool:
         """Whether this credential's list of named secrets forbids the access."""
@@ -176,11 +176,11 @@ def compile_grants(grants: Iterable[str], user: str | None) -> tuple[str, ...]:
         if user is not None or USER_VARIABLE not in pattern:
             name = pattern.removesuffix("*").replace(USER_VARIABLE, user or "")
             if kind in _WORK_KINDS and pattern.endswith("$"):
-                prefixes.append(_normalized(kind, name.removesuffix("$")))
+                prefixes.append(comparable(kind, name.removesuffix("$")))
             elif kind in _WORK_KINDS or pattern.endswith("*"):
                 prefixes.append(f"{kind}:{name}")
             else:
-                prefixes.append(_normalized(kind, name))
+                prefixes.append(comparable(kind, name))
     return _disjoint(prefixes)
 
 
@@ -207,7 +207,7 @@ def _disjoint(prefixes: Iterable[str]) -> tuple[str, ...]:
     return tuple(disjoint)
 
 
-def _normalized(kind: str, name: str) -> str:
+def comparable(kind: str, name: str) -> str:
     """Return a resource as the string that is compared with compiled prefixes."""
     if kind == "files":
         return f"files:{name.removesuffix('/')}/"
