@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 
-from raftos.chunks.content import name_of
+from raftos.chunks.content import CHUNK_BYTES, name_of
 from raftos.client.files.bundler import Chunk
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, Unavailable
 from raftos.files.groups import Groups, checked
@@ -18,8 +19,11 @@ from raftos.rpc.inodes import WriteInode
 from raftos.state.command import REQUEST_ID_BYTES
 from raftos.state.domains import files, inodes
 from raftos.state.domains.files.apply_multipart import begun
-from raftos.state.domains.files.queries import claimed_sizes
+from raftos.state.domains.files.queries import claimed_segment
 from raftos.state.limits import check_number
+
+EARLIER_CLAIM_S = 0.5
+"""How long a request waits for one that it has overtaken. Short, because its body holds shared memory."""
 
 
 def _whole_small_file(request: WriteInode) -> Chunk | None:
@@ -37,12 +41,14 @@ class InodeWrites:
         self._member = member
         self._groups = groups
         self._uploads = uploads
+        self._next_claim = asyncio.Event()
+        """Set, and replaced, whenever a request has claimed its chunks."""
 
     async def write(self, request: WriteInode, who: Identity, deadline: float) -> inodes.InodeResult:
         """Store a request's chunks, and commit the file if the request has an id."""
         save = checked(request.save)
         check_hashes(request.hashes)
-        check_contents(request.contents)
+        check_contents(request.contents, CHUNK_BYTES)
         check_number("segment", request.segment, 0, files.MAX_SEGMENTS - 1)
         if len(request.request_id) not in {0, REQUEST_ID_BYTES}:
             raise InvalidInput(f"a request id has {REQUEST_ID_BYTES} bytes")
@@ -93,8 +99,9 @@ class InodeWrites:
         given = {name_of(each): memoryview(each) for each in request.contents}
         sizes = {name: len(data) for name, data in given.items()}
         if request.sent:
-            await self._member.consensus.read_barrier(deadline)
-            sizes |= self._member.read_now(lambda db: claimed_sizes(db, save.upload, request.segment))
+            sizes |= {
+                name: size_bytes for name, _, size_bytes in await self._earlier_chunks(request, deadline)
+            }
         if save.base and not sizes.keys() >= set(hashes):
             query = inodes.GetLayout(save.path, save.base)
             base = await self._member.query_one(who, query, deadline)
@@ -113,8 +120,7 @@ class InodeWrites:
             each_bytes,
             request.sent,
         )
-        groups = (await self._uploads.submit(MEMBER, checked(claim), files.Claimed)).groups
-        group_of = dict(zip(hashes, groups, strict=True))
+        group_of = await self._claim(request, checked(claim), deadline)
         small = [Chunk(name, data) for name, data in given.items() if is_small(len(data))]
         claimed = files.ClaimedMany([group_of[each.name] for each in small], [False] * len(small))
         await self._uploads.spread(small, claimed)
@@ -123,3 +129,38 @@ class InodeWrites:
                 async with self._uploads.store.from_clients.buffer() as buffer:
                     buffer[: len(data)] = data
                     await self._uploads.keep(group_of[name], name, buffer, len(data))
+
+    async def _claimed(self, request: WriteInode, deadline: float) -> list[tuple[bytes, int, int]]:
+        """Return the hash, group and size of each chunk that the request's segment has."""
+        await self._member.consensus.read_barrier(deadline)
+        return self._member.read_now(lambda db: claimed_segment(db, request.save.upload, request.segment))
+
+    async def _earlier_chunks(self, request: WriteInode, deadline: float) -> list[tuple[bytes, int, int]]:
+        """Return the segment's chunks, once the client's earlier requests have claimed theirs."""
+        until_s = asyncio.get_running_loop().time() + EARLIER_CLAIM_S
+        while True:
+            next_claim = self._next_claim
+            claimed = await self._claimed(request, deadline)
+            if len(claimed) >= request.sent:
+                return claimed
+            try:
+                async with asyncio.timeout_at(until_s):
+                    await next_claim.wait()
+            except TimeoutError:
+                raise Conflict(
+                    "the earlier chunks of this upload have expired or not arrived; upload the file again"
+                ) from None
+
+    async def _claim(self, request: WriteInode, claim: files.Claim, deadline: float) -> dict[bytes, int]:
+        """Claim a request's chunks, and return their placement groups by hash."""
+        try:
+            claimed = await self._uploads.submit(MEMBER, claim, files.Claimed)
+        except Conflict:
+            # A retry may arrive after later requests have extended the segment.
+            earlier = (await self._claimed(request, deadline))[: len(request.hashes)]
+            if [name for name, _, _ in earlier] != request.hashes:
+                raise
+            return {name: group for name, group, _ in earlier}
+        self._next_claim.set()
+        self._next_claim = asyncio.Event()
+        return dict(zip(request.hashes, claimed.groups, strict=True))

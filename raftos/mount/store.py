@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from raftos.client.core import Core
 from raftos.client.files.download import read_range
+from raftos.client.files.proven import RequestPacker
 from raftos.client.files.sender import Sender
 from raftos.client.files.upload import INLINE_BYTES, Source, file_source, stage
 from raftos.errors import Denied
@@ -146,22 +147,12 @@ class Store:
         plan = partial(cut, file.fileno(), save.size_bytes, base)
         layout, sha256 = plan() if save.size_bytes <= INLINE_BYTES else await asyncio.to_thread(plan)
         save = replace(save, sha256=sha256, upload=os.urandom(files.UPLOAD_BYTES) if layout else b"")
-        request = WriteInode(save)
-        known = {each.name for each in base}
-        room_bytes = MAX_BATCH_BYTES
+        packer = RequestPacker(save, (each.name for each in base))
         for block in layout:
-            if len(request.hashes) == files.MAX_CHUNKS:
-                await self.core.ask(WRITE, request)
-                request = WriteInode(save, request.segment + 1)
-                room_bytes = MAX_BATCH_BYTES
-            if block.name not in known and block.name not in request.hashes:
-                if block.size_bytes > room_bytes:
-                    await self.core.ask(WRITE, request)
-                    request = replace(request, sent=len(request.hashes), contents=[])
-                    room_bytes = MAX_BATCH_BYTES
-                request.contents.append(os.pread(file.fileno(), block.size_bytes, block.at))
-                room_bytes -= block.size_bytes
-            request.hashes.append(block.name)
+            read = partial(os.pread, file.fileno(), block.size_bytes, block.at)
+            if complete := packer.add(block.name, block.size_bytes, read):
+                await self.core.ask(WRITE, complete)
+        request = packer.take() or WriteInode(save)
         if request.sent or request.segment:  # Such a request cannot be repeated once the upload has ended.
             await self.core.ask(WRITE, request)
             request = WriteInode(save)

@@ -1,4 +1,4 @@
-"""Writes of mounts, in one request for a small file or a small change."""
+"""Writes of mounts and of restricted clients, in one request for a small file or a small change."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ import msgspec
 
 from raftos.errors import Conflict, LimitReached, NoSpace, NotFound, Unavailable
 from raftos.rpc.base import Verb
-from raftos.rpc.chunks import ATTEMPT_TIMEOUT_S, Contents, Hashes
+from raftos.rpc.chunks import ATTEMPT_TIMEOUT_S, Hashes
 from raftos.state.command import described
+from raftos.state.domains.files import CHUNK_BYTES, MAX_CHUNKS
 from raftos.state.domains.inodes import InodeResult, SaveInode
 
 
@@ -24,7 +25,10 @@ class WriteInode(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     segment: Annotated[int, described("The segment's number, as in `files.claim`.", minimum=0)] = 0
     hashes: Hashes = []
     sent: Annotated[int, described("How many of the hashes earlier requests had.", minimum=0)] = 0
-    contents: Contents = []
+    contents: Annotated[
+        list[bytes],
+        described("The chunks' contents, up to 4 MiB in total; in JSON as base64.", maxItems=MAX_CHUNKS),
+    ] = []
     request_id: Annotated[bytes, described("The 16 bytes of the commit's request id.")] = b""
 
 
@@ -36,3 +40,5 @@ WRITE = Verb(
     attempt_timeout_s=ATTEMPT_TIMEOUT_S,
 )
 VERBS = (WRITE,)
+MAX_WRITE_BYTES = CHUNK_BYTES + 64 * 1024
+"""The limit of its body: a whole chunk, with room for the path and a segment's hashes."""

@@ -31,6 +31,7 @@ from raftos.api.http.responses import Block, Outlet, RequestTimeout, Response, S
 from raftos.common.fair_queue import FairQueue
 from raftos.config import remote_host
 from raftos.errors import InvalidInput, RaftosError, TooLarge
+from raftos.rpc import inodes
 from raftos.rpc.base import UNAUTHENTICATED, Identity
 
 MAX_BODY_BYTES = 4 * 1024 * 1024
@@ -51,6 +52,7 @@ _CAN_LEAVE = b"\r\nRaftos-Leave:"
 
 MAX_QUEUED_REQUESTS = 16
 """Maximum pipelined requests queued on one connection; beyond it, reading pauses."""
+_INODE_WRITE_URL = inodes.WRITE.route.encode()
 NODE_ROUTES = ("/v1/agents/sync", "/v1/agents/return", "/v1/stores/")
 """Prefixes of the requests between nodes, which never queue: leases and admitted uploads depend on them."""
 
@@ -327,10 +329,13 @@ class Connection(asyncio.Protocol):
             method == b"POST" and _BUCKET_URL.fullmatch(self._url) and is_form(self._headers)
         ):
             self._start_body_stream(self._send_continue if expects_continue else None)
-        elif int(self._headers.get(b"content-length", 0)) > MAX_BODY_BYTES:
+        elif int(self._headers.get(b"content-length", 0)) > self._max_body_bytes():
             self._reject(_BODY_TOO_LARGE)
         elif expects_continue:
             self._send_continue()
+
+    def _max_body_bytes(self) -> int:
+        return inodes.MAX_WRITE_BYTES if self._url == _INODE_WRITE_URL else MAX_BODY_BYTES
 
     def _send_continue(self) -> None:
         self._transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
@@ -351,7 +356,7 @@ class Connection(asyncio.Protocol):
             if self._intake.hold(body):
                 self._transport.pause_reading()
             return
-        if self._body.size_bytes + len(body) > MAX_BODY_BYTES:
+        if self._body.size_bytes + len(body) > self._max_body_bytes():
             self._reject(_BODY_TOO_LARGE)
         else:
             self._body.append(body)

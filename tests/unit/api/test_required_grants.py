@@ -250,7 +250,7 @@ def test_requests_that_no_grant_allows(db):
         assert not passes(rule_for, who, name), name
         assert passes(rule_for, Identity("ann", "user"), name), name
     assert not passes(send, db, who, ListTopic("a"), "beacons")
-    assert not passes(send, db, who, files.Abandon(CLAIMED))
+    assert not passes(send, db, who, files.Begun(CLAIMED))
     assert passes(send, db, who, files.Abandon(UNKNOWN))
 
 

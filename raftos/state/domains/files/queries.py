@@ -389,12 +389,10 @@ def uploading(db: sqlite3.Connection, chunks: set[bytes]) -> dict[bytes, int]:
     return {name: db.execute(_CHUNK_BYTES, (name,)).fetchone()[0] for name in chunks.intersection(claimed)}
 
 
-def claimed_sizes(db: sqlite3.Connection, upload: bytes, number: int) -> dict[bytes, int]:
-    """The size of each chunk in one segment of a plain upload, by hash."""
+def claimed_segment(db: sqlite3.Connection, upload: bytes, number: int) -> list[tuple[bytes, int, int]]:
+    """Return the hash, placement group and size of each chunk in one segment of a plain upload."""
     row = db.execute(f"{_UPLOAD} AND segments > ?", (upload, number)).fetchone()
-    if row is None:
-        return {}
-    return {name: size_bytes for name, _, size_bytes in segment(db, Segment(row[0], number)).chunks()}
+    return [] if row is None else segment(db, Segment(row[0], number)).chunks()
 
 
 def moved_chunks(db: sqlite3.Connection, upload: bytes) -> dict[int, list[bytes]]:
