@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 
@@ -30,6 +30,29 @@ class OwnGrants(msgspec.Struct, frozen=True):
     write: list[str]
     withheld: Annotated[list[str], described("Grants that do not apply: a removed user left data there.")]
     rate: int | None = None
+
+
+class GetPermissions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Find out what the caller's role and grants allow for one name, so that a form offers only that."""
+
+    kind: Annotated[Literal["files", "kv", "chat", "secret"], described("The kind of the name.")]
+    name: Annotated[str, described("A path, key, room or secret. It need not exist.")] = ""
+
+
+class Place(msgspec.Struct, frozen=True):
+    """A granted name. A path includes everything below it."""
+
+    name: str
+    is_prefix: Annotated[bool, described("Whether the grant covers all names that begin with `name`.")]
+    may_write: bool
+
+
+class Permissions(msgspec.Struct, frozen=True):
+    may_read: bool
+    may_write: bool
+    places: Annotated[
+        list[Place], described("The caller's names of this kind, without those that only clients manage.")
+    ]
 
 
 class ListOwnTokens(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -148,6 +171,7 @@ class HandoverPlan(msgspec.Struct, frozen=True):
 
 
 GRANTS = Verb(name="login.grants", request=GetGrants, answer=OwnGrants, method="GET")
+PERMISSIONS = Verb(name="login.permissions", request=GetPermissions, answer=Permissions, method="GET")
 OWN_TOKENS = Verb(
     name="login.tokens", request=ListOwnTokens, answer=Tokens, method="GET", raises=(Denied, NoQuorum)
 )
@@ -193,6 +217,7 @@ CHECK_PASSWORD = Verb(
 
 VERBS = (
     GRANTS,
+    PERMISSIONS,
     OWN_TOKENS,
     PASSWORD,
     BELONGINGS,

@@ -85,12 +85,12 @@ def test_file_filter_searches_past_the_first_page(page, look, home):
     printed(f"cd {home}; {script}; raftos fs put -r tree /tree", home)
     visit(page, "files/tree")
     rows = page.locator(".rows li span")
-    for start, names in (("report", ["report.txt", "report"]), ("é", ["é1"]), ("b", [])):
-        page.get_by_label("Start of the name").fill(start)
+    for start, names in (("PORT", ["report.txt", "report"]), ("é", ["é1"]), ("b", [])):
+        page.get_by_label("Part of the name").fill(start)
         expect(rows).to_have_text(names)
         expect(page.get_by_role("button", name="Next page")).to_have_count(0)
         look(f"files-{start}")
-    page.get_by_label("Start of the name").fill("a")
+    page.get_by_label("Part of the name").fill("a")
     page.get_by_role("button", name="Next page").click()
     expect(rows).to_have_count(100)
 

@@ -85,11 +85,11 @@ def test_deleted_files_have_a_filter_and_a_folder_keeps_its_own(tab, home):
     expect(tab.get_by_text("Restored /bin/old/199")).to_be_in_viewport()
     tab.get_by_label("Part of the path").fill("209")
     expect(tab.locator("li.deleted span")).to_have_text(["/bin/old/209"])
-    tab.get_by_label("Start of the name").fill("ke")
+    tab.get_by_label("Part of the name").fill("ke")
     tab.get_by_role("link", name="kept").click()
     tab.get_by_role("button", name="Rename").wait_for()
     tab.go_back()
-    expect(tab.get_by_label("Start of the name")).to_have_value("ke")
+    expect(tab.get_by_label("Part of the name")).to_have_value("ke")
 
 
 def test_file_can_be_dropped_beside_the_listing(tab, home, tmp_path):

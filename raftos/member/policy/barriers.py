@@ -8,6 +8,7 @@ WITHOUT_QUORUM = frozenset({
     "status", "whoami", "leader", "history", "cluster.busiest", "cluster.level", "cluster.seed",
     "cluster.compact", "beacons", "beacons.announce", "access.hash_password",
     "login.certificate", "login.code", "login.draft_token", "login.grants", "login.jwt", "login.s3",
+    "login.permissions",
     "services.prometheus", "services.traefik", "services.sign_client", "services.sign_instance",
     "stores.has", "stores.keep", "stores.promote", "stores.read",
     "agents.sync", "agents.return",

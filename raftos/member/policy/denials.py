@@ -5,14 +5,13 @@ from __future__ import annotations
 import sqlite3
 from shlex import quote
 
+from raftos.member.policy.permissions import places_of
 from raftos.rpc.base import Identity
 from raftos.state.domains.access import memberships, policies, team_prefix
-from raftos.state.domains.access.grants import ACTIONS, MissingGrant, as_grant
+from raftos.state.domains.access.grants import ACTIONS, MissingGrant
 
 MAX_NAMED_GRANTS = 6
 """Enough for a user's own names and two teams'; `whoami --grants` lists all."""
-_MANAGED = ("files:/.jobs/", "kv:.jobs/", "kv:.flows/", "kv:lock/")
-"""Grants for names that clients derive, so that people do not type them."""
 
 
 def explained(db: sqlite3.Connection, who: Identity, denial: MissingGrant) -> str:
@@ -23,20 +22,14 @@ def explained(db: sqlite3.Connection, who: Identity, denial: MissingGrant) -> st
 
 
 def _alternatives(who: Identity, denial: MissingGrant) -> str:
-    prefixes = who.grants.prefixes(denial.mode, denial.kind)
-    grants = [as_grant(f"{denial.kind}:{each}") for each in prefixes]
-    names = [_as_name(each) for each in grants if not each.startswith(_MANAGED)]
+    names = [
+        f"{place.name}..." if place.is_prefix else place.name
+        for place in places_of(who, denial.mode, denial.kind)
+    ]
     if not names:
         return ""
     more = ", and more (`raftos whoami --grants`)" if len(names) > MAX_NAMED_GRANTS else ""
     return f"you may {denial.mode} {', '.join(names[:MAX_NAMED_GRANTS])}{more}"
-
-
-def _as_name(grant: str) -> str:
-    """Return a grant's pattern as people would write a name: with `...` if it is a prefix."""
-    kind, _, pattern = grant.partition(":")
-    is_whole = kind == "files" or pattern.endswith("$") or (kind == "chat" and not pattern.endswith("*"))
-    return pattern.removesuffix("$") if is_whole else f"{pattern.removesuffix('*')}..."
 
 
 def _remedy(db: sqlite3.Connection, who: Identity, denial: MissingGrant) -> str:

@@ -34,6 +34,7 @@ LOGIN_VERBS = [
     "login.certificate",
     "login.code",
     "login.draft_token",
+    "login.permissions",
     "login.jwt",
     "login.s3",
     "login.tokens",

@@ -2,6 +2,7 @@
 
 import { Icon, html, render, signal, useEffect } from "./lib.js";
 import { may, me, signInProblem, signOut, start, status, streaming, trouble, useCode, useCodeWithKept, via } from "./live.js";
+import { losses, pageResets } from "./access.js";
 import { followTasks } from "./lanes.js";
 import { Palette } from "./palette.js";
 import { allowLeaving, confirmLeaving } from "./unsaved.js";
@@ -18,6 +19,7 @@ import { Policies } from "./pages/policies.js";
 import { Secrets } from "./pages/secrets.js";
 import { Services } from "./pages/services.js";
 import { Tasks } from "./pages/tasks.js";
+import { Teams } from "./pages/teams.js";
 import { Tokens } from "./pages/tokens.js";
 import { Sessions } from "./pages/sessions.js";
 import { SignIn, linkProblem } from "./pages/sign-in.js";
@@ -41,7 +43,8 @@ const PAGES = {
   events: { title: "Events", view: Events, key: "e" },
   usage: { title: "Usage", view: Usage, domains: ["usage"] },
   accounts: { title: "Accounts", view: Accounts, domains: ["ledger", "contracts"] },
-  tokens: { title: "Tokens", view: Tokens, section: "Manage" },
+  teams: { title: "Teams", view: Teams, section: "Manage" },
+  tokens: { title: "Tokens", view: Tokens },
   users: { title: "Users", view: Users, role: "admin", domains: ["access", "login"] },
   policies: { title: "Policies", view: Policies, role: "admin" },
   more: { title: "More", view: More, key: "m", role: "viewer" }, // It appears with the links above it, so that it never moves.
@@ -57,7 +60,7 @@ function Frame() {
   const [page, ...rest] = (place.value.replace(/^#\//, "") || "overview").split("/").map(decoded);
   const name = Object.hasOwn(PAGES, page) ? page : "overview", { title, view: View } = PAGES[name];
   const now = status.value, is = now && verdict(now);
-  useEffect(followTasks, []);
+  useEffect(followTasks, [losses.value]);
   useEffect(() => { document.title = `${is && is.level !== "ok" ? "● " : ""}${title} · ${now?.cluster ?? "raftos"}`; });
   return html`
     <a class="skip" href="#main" onClick=${(event) => { event.preventDefault(); document.getElementById("main").focus(); }}>Skip to content</a>
@@ -76,9 +79,9 @@ function Frame() {
       ${trouble.value && html`<p class="banner" role="alert"><${Icon} name="warn" />${trouble.value}. The data may be stale; reconnecting automatically.</p>`}
       ${is?.level === "bad" && name !== "overview" && !trouble.value && html`
         <div role="alert"><a class="banner bad" href="#/overview"><${Icon} name="warn" /><span><strong>${is.title}.</strong> ${is.text}</span></a></div>`}
-      <${View} rest=${rest} own=${OWN} />
+      <${View} key=${pageResets.value} rest=${rest} own=${OWN} />
     </main>
-    ${palette.value && html`<${Palette} pages=${permitted().map(([each, { title: label }]) => [each, label])} close=${() => { palette.value = false; }} />`}`;
+    ${palette.value && html`<${Palette} key=${`palette ${losses.value}`} pages=${permitted().map(([each, { title: label }]) => [each, label])} close=${() => { palette.value = false; }} />`}`;
 }
 
 function decoded(part) {

@@ -79,13 +79,18 @@ export const Select = ({ label, value, set, options }) => html`
     ${[...options].map(([key, text]) => html`<option value=${key}>${text}</option>`)}
   </select>`;
 
-export const RoleField = ({ role = "user" }) => html`
+/** A form's field for one of the texts `options`. */
+export const Choice = ({ label, name, options, initial, hint }) => html`
   <label>
-    <span>Role</span>
-    <select name="role">
-      ${["viewer", "user", "operator", "admin"].map((each) => html`<option defaultSelected=${each === role}>${each}</option>`)}
+    <span>${label}</span>
+    <select name=${name}>
+      ${options.map((each) => html`<option key=${each} defaultSelected=${each === initial}>${each}</option>`)}
     </select>
+    ${hint && html`<small>${hint}</small>`}
   </label>`;
+
+export const RoleField = ({ role = "user", roles = ["viewer", "user", "operator", "admin"] }) =>
+  html`<${Choice} label="Role" name="role" options=${roles} initial=${role} />`;
 
 /** A button that asks `question` before it runs `remove`. */
 export const Remove = ({ action, label = "Delete", name, question, remove }) => html`

@@ -72,7 +72,10 @@ export function followTasks() {
   query("tasks/list", { state: "running", limit: 500 }).then(({ items }) => note((known) => {
     for (const task of items) known.set(task.id, { node: task.node, from_ms: task.since_ms, to_ms: Infinity });
   }), () => {});
-  return () => stops.forEach((stop) => stop());
+  return () => {
+    stops.forEach((stop) => stop());
+    runs.value = new Map();
+  };
 }
 
 // Drawing

@@ -29,6 +29,7 @@ export const status = signal(null);
 export const trouble = signal(null); // why nothing new arrives
 export const streaming = signal(false);
 export const feed = signal([]);
+export const grantChanges = signal(0); // `access.js` counts them; each renews every query
 export const history = signal({ step_ms: POLL_MS, times: [], commit_index: [], nodes: {} });
 const member = signal(null); // the name of the member that serves this page, whatever its address
 export const via = computed(() => member.value ?? status.value?.nodes.find((node) => node.endpoint === location.origin)?.name ?? location.host);
@@ -140,7 +141,7 @@ export function useAnswer(name, fields, topic, version) {
     renew();
     const stops = [topic || []].flat().map((each) => on(each, () => { timer ??= setTimeout(renew, GATHER_MS); }));
     return () => { gone = true; clearTimeout(timer); stops.forEach((stop) => stop()); };
-  }, [name, JSON.stringify(fields), version]);
+  }, [name, JSON.stringify(fields), version, grantChanges.value]);
   return found;
 }
 
@@ -214,7 +215,8 @@ effect(() => {
 
 /** Follows a change of the user's role, without the reload that would discard open forms. */
 function updateIdentity(who) {
-  if (identityOf(who) === identityOf(me.value) && who.cluster_id === me.value.cluster_id) return;
+  const hasSameTeams = JSON.stringify(who.teams) === JSON.stringify(me.value?.teams);
+  if (identityOf(who) === identityOf(me.value) && who.cluster_id === me.value.cluster_id && hasSameTeams) return;
   if (who.name === me.value?.name) loadedFor = identityOf(who);
   me.value = who;
 }
@@ -555,6 +557,15 @@ function take(messages) {
     if (gathered.length) feed.value = lines(feed.value, gathered).slice(-MOST_LINES);
     gathered = [];
   }, GATHER_MS);
+}
+
+/** Empties the feed, and reads the latest events again under the current grants. */
+export function reloadFeed() {
+  hush();
+  gathered = [];
+  feed.value = [];
+  last = null;
+  if (running) listen();
 }
 
 /** Writes of one minute and kind are one line, so that they do not push away what matters. */

@@ -74,7 +74,7 @@ function Pending({ post, isHeldBack }) {
     </li>`;
 }
 
-function PendingPosts({ room }) {
+export function PendingPosts({ room }) {
   const posts = outbox.value.filter((post) => post.room === room);
   const failedAt = posts.findIndex((post) => post.problem);
   if (!posts.length) return null;

@@ -1,9 +1,10 @@
 // An open chat room: its messages, what the user can do with them, and the form for a post.
 
+import { usePermissions } from "../access.js";
 import { useAction } from "../form.js";
 import { Back, html, to, useState } from "../lib.js";
 import { command, may, me, useAnswer } from "../live.js";
-import { Composer, startEdit, startReply } from "./chat-composer.js";
+import { Composer, PendingPosts, startEdit, startReply } from "./chat-composer.js";
 import { Log } from "./chat-log.js";
 import { useMarker } from "./chat-marker.js";
 import { commandAs } from "./chat-outbox.js";
@@ -13,6 +14,8 @@ const storedMarker = (markers, reader) => markers.items.find((each) => each.read
 /** One visit to a part of the room, at the sequence `start` or at the end. It also holds the scroll state. */
 const placeAt = (start) => ({ start, key: Math.random(), isOpen: false, isFollowing: false });
 
+const noActions = () => null;
+
 /** Returns a function that renders a message's buttons. */
 function messageActions(room, reader, run) {
   const redact = ({ sequence, sender }) => {
@@ -20,7 +23,7 @@ function messageActions(room, reader, run) {
     run(async () => void (await commandAs(reader, "chat/redact", { room, sequence, sender })));
   };
   return (message, isArchived) => {
-    if (!may("user") || message.redacted) return null;
+    if (message.redacted) return null;
     const isOwn = message.sender === reader;
     const button = (name, onClick) =>
       html`<button class="quiet" aria-label=${`${name} #${message.sequence}`} onClick=${onClick}>${name}</button>`;
@@ -45,7 +48,11 @@ function EditedMentions({ room, reader, run, onJump }) {
   return edited.length > 0 && html`<p class="banner">${edited.map(button)}</p>`;
 }
 
-function Conversation({ room, reader, chosen, markers, isArchived, action, onReplaced }) {
+const ReadOnly = ({ room }) => html`
+  <${PendingPosts} room=${room} />
+  <p class="hint">You may only read this room.</p>`;
+
+function Conversation({ room, reader, chosen, markers, isArchived, mayWrite, action, onReplaced }) {
   const stored = storedMarker(markers, reader);
   const marker = useMarker(room, reader, stored);
   const [firstUnread] = useState(may("user") && stored < markers.last ? stored + 1 : null);
@@ -58,19 +65,20 @@ function Conversation({ room, reader, chosen, markers, isArchived, action, onRep
   const [actionsOf] = useState(() => messageActions(room, reader, action.run));
   return html`
     <${Log} key=${place.key} room=${room} reader=${reader} start=${place.start} place=${place}
-      marker=${may("user") ? marker : null} firstUnread=${firstUnread} chosen=${chosen} actionsOf=${actionsOf}
+      marker=${may("user") ? marker : null} firstUnread=${firstUnread} chosen=${chosen} actionsOf=${mayWrite ? actionsOf : noActions}
       isArchived=${isArchived} onJump=${jump} onReplaced=${onReplaced} />
     ${may("user") && html`<${EditedMentions} room=${room} reader=${reader} run=${action.run} onJump=${jump} />`}
     ${marker.problem && html`<p class="hint">${marker.problem}</p>`}
     ${action.message}
     ${isArchived && html`<p class="banner">This room is archived and read-only.</p>`}
-    ${may("user") && html`<${Composer} room=${room} isArchived=${isArchived} onPost=${followEnd} />`}`;
+    ${mayWrite ? html`<${Composer} room=${room} isArchived=${isArchived} onPost=${followEnd} />` : html`<${ReadOnly} room=${room} />`}`;
 }
 
 /** Opens at the sequence `chosen`, or else at the first unread message. */
 export function Room({ room, chosen, isArchived, onReplaced }) {
   const topics = ["chat.marked", "chat.created", "chat.deleted"];
   const { answer: markers, problem } = useAnswer("chat/markers", { room }, topics);
+  const { may_write: mayWrite } = usePermissions("chat", room);
   const action = useAction();
   const reopen = () => action.run(async () => void (await command("chat/reopen", { room })));
   const remove = async () => {
@@ -81,7 +89,7 @@ export function Room({ room, chosen, isArchived, onReplaced }) {
   // Without the room, its pending posts and its draft must still be in reach.
   const unavailable = html`
     <p class="problem grow" role="alert">${problem}</p>
-    ${may("user") && html`<${Composer} room=${room} onPost=${() => {}} />`}`;
+    ${mayWrite ? html`<${Composer} room=${room} onPost=${() => {}} />` : html`<${PendingPosts} room=${room} />`}`;
   return html`
     <section class="card pane room">
       <header>
@@ -90,10 +98,10 @@ export function Room({ room, chosen, isArchived, onReplaced }) {
         ${may("operator") && html`<button class="quiet danger" onClick=${() => action.run(remove)}>Delete</button>`}
       </header>
       ${
-        markers && me.value
+        markers && me.value && mayWrite !== undefined
           ? html`
         <${Conversation} key=${me.value.name} room=${room} reader=${me.value.name} chosen=${chosen} markers=${markers}
-          isArchived=${isArchived} action=${action} onReplaced=${onReplaced} />`
+          isArchived=${isArchived} mayWrite=${mayWrite} action=${action} onReplaced=${onReplaced} />`
           : problem && unavailable
       }
     </section>`;

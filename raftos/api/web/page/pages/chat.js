@@ -1,7 +1,20 @@
 // The chat page: the rooms with their unread counts, beside an open room or the search.
 
+import { namesHint, usePermissions, writable } from "../access.js";
 import { useAction } from "../form.js";
-import { Command, Empty, Icon, Split, counted, html, number, to, useEffect, useState } from "../lib.js";
+import {
+  Command,
+  Empty,
+  Icon,
+  Split,
+  counted,
+  html,
+  number,
+  shell,
+  to,
+  useEffect,
+  useState,
+} from "../lib.js";
 import { command, may, me, useAnswer } from "../live.js";
 import { outbox } from "./chat-outbox.js";
 import { Room } from "./chat-room.js";
@@ -9,29 +22,36 @@ import { Search } from "./chat-search.js";
 
 const ROOMS_PER_PAGE = 500;
 
-function NewRoom() {
+/** `rooms` is null unless the list is complete. */
+function NewRoom({ places, rooms }) {
   const action = useAction();
-  const create = (event) => {
-    event.preventDefault();
-    const form = event.target;
+  const create = (room, form) =>
     action.run(async () => {
-      const room = form.elements.room.value;
       await command("chat/create", { room });
-      form.reset();
+      form?.reset();
       location.hash = to("chat", room);
     });
+  const submit = (event) => {
+    event.preventDefault();
+    create(event.target.elements.room.value, event.target);
   };
+  const isUnused = (place) => !place.is_prefix && rooms?.every(({ room }) => room !== place.name);
+  const offer = ({ name }) =>
+    html`<button class="quiet" disabled=${action.busy} onClick=${() => create(name)}>Start the room ${name}</button>`;
+  const hint = namesHint(places);
   return html`
-    <form class="say first" onSubmit=${create}>
+    <form class="say first" onSubmit=${submit}>
       <input name="room" required placeholder="New room" aria-label="The name of a new room" />
       <button class="button" aria-label="Create room"><${Icon} name="plus" /></button>
     </form>
+    ${hint && html`<p class="hint">${hint}</p>`}
+    ${writable(places).filter(isUnused).map(offer)}
     ${action.message}`;
 }
 
 function RoomLinks({ rooms, chosen, onOpen }) {
   // During a rolling upgrade, this query is not enabled yet, and the list has no counts.
-  const { answer } = useAnswer("chat/unread", { reader: me.value?.name }, "chat.");
+  const { answer } = useAnswer("chat/unread", { reader: me.value.name }, "chat.");
   const counts = new Map(may("user") ? answer?.items.map((each) => [each.room, each]) : []);
   const unlisted = new Set(outbox.value.map((post) => post.room));
   for (const { room } of rooms) unlisted.delete(room);
@@ -60,15 +80,18 @@ export function Chat({ rest: [chosen, sequence] }) {
     { limit: ROOMS_PER_PAGE, cursor: cursors.at(-1) },
     "chat.",
   );
+  const { places } = usePermissions("chat");
+  const allRooms = answer && !answer.cursor && !cursors.length ? answer.items : null;
+  const example = writable(places).map((place) => (place.is_prefix ? `${place.name}general` : place.name))[0];
   const closeSearch = () => setSearching(false);
   useEffect(closeSearch, [chosen, sequence]);
   const list = html`
     <section class="card list">
       <header><h1>Chat</h1><button class="quiet" onClick=${() => setSearching(true)}>Search messages</button></header>
-      ${may("user") && html`<${NewRoom} />`}
+      ${writable(places).length > 0 && html`<${NewRoom} places=${places} rooms=${allRooms} />`}
       ${problem && html`<p class="problem">${problem}</p>`}
-      <${RoomLinks} rooms=${answer?.items ?? []} chosen=${chosen} onOpen=${closeSearch} />
-      ${answer?.items.length === 0 && html`<${Empty} title="No rooms yet"><${Command}>raftos chat create general<//><//>`}
+      ${me.value && html`<${RoomLinks} rooms=${answer?.items ?? []} chosen=${chosen} onOpen=${closeSearch} />`}
+      ${answer?.items.length === 0 && html`<${Empty} title="No rooms yet">${example && html`<${Command}>${shell("raftos chat create", example)}<//>`}<//>`}
       ${cursors.length > 0 && html`<button class="quiet" onClick=${() => setCursors(cursors.slice(0, -1))}>Previous rooms</button>`}
       ${answer?.cursor && html`<button class="quiet" disabled=${answer.cursor === cursors.at(-1)} onClick=${() => setCursors([...cursors, answer.cursor])}>More rooms</button>`}
     </section>`;

@@ -1,11 +1,13 @@
 // Lists the deleted files at or under a path, and restores them.
 
-import { Empty, Loading, Said, bytes, date, html, useEffect, useState } from "../lib.js";
-import { command, may, on, query } from "../live.js";
+import { usePermissions, writable } from "../access.js";
+import { Empty, Loading, Said, bytes, date, html, useState } from "../lib.js";
+import { command } from "../live.js";
 import { Pager } from "../table.js";
+import { isWithin } from "./file-paths.js";
+import { usePagedSearch } from "./paged-search.js";
 
 const PAGE = 200;
-const GATHER_MS = 300;
 const REASONS = {
   not_retained: "it has expired or was purged",
   changed: "another file has its path now",
@@ -42,52 +44,20 @@ async function restore({ path, deletion, subject, version }) {
   }
 }
 
-/** Reads on until a page has matches. Even without a filter, one is empty if all of its paths have a file again. */
-async function findPage({ path, position, text }, isCurrent) {
-  const matches = (file) => file.path.toLowerCase().includes(text.toLowerCase());
-  const page = { items: [], next: position };
-  do {
-    const found = await query("files/deleted", { path, after: page.next, limit: PAGE });
-    page.items.push(...found.items.filter(matches));
-    page.next = found.next;
-  } while (page.next && page.items.length < PAGE && isCurrent());
-  return page;
-}
-
-function usePage(wanted) {
-  const [found, setFound] = useState({});
-  useEffect(() => {
-    let isCurrent = true;
-    let isOutdated = true;
-    let isLoading = false;
-    const renew = async () => {
-      if (!isOutdated || isLoading) return;
-      isOutdated = false;
-      isLoading = true;
-      const result = await findPage(wanted, () => isCurrent).then(
-        (page) => ({ page }),
-        (error) => ({ problem: error.message }),
-      );
-      isLoading = false;
-      if (isCurrent) setFound(result);
-    };
-    renew();
-    const timer = setInterval(renew, GATHER_MS);
-    const stop = on("files.", () => (isOutdated = true));
-    return () => {
-      isCurrent = false;
-      clearInterval(timer);
-      stop();
-    };
-  }, [JSON.stringify(wanted)]);
-  return found;
-}
-
 function Listing({ path }) {
   const [position, setPosition] = useState(null);
   const [text, setText] = useState("");
   const [said, setSaid] = useState(null);
-  const { page, problem } = usePage({ path, position, text });
+  const { page, problem } = usePagedSearch({
+    list: "files/deleted",
+    field: "path",
+    limit: PAGE,
+    path,
+    position,
+    text,
+  });
+  const { may_write, places } = usePermissions("files", path);
+  const mayRestore = (file) => may_write || writable(places).some((place) => isWithin(file.path, place.name));
   const filter = (event) => {
     setText(event.target.value);
     setPosition(null);
@@ -96,7 +66,7 @@ function Listing({ path }) {
     <li key=${file.subject} class="deleted">
       <span>${file.path}</span>
       <small>${bytes(file.size_bytes)}, deleted ${date(file.deleted_ms)}, retained until ${date(file.expires_ms)}</small>
-      ${may("user") && html`<button class="quiet" onClick=${() => restore(file).then(setSaid)}>Restore</button>`}
+      ${mayRestore(file) && html`<button class="quiet" onClick=${() => restore(file).then(setSaid)}>Restore</button>`}
     </li>
   `;
   const none = position ? "No further deleted files" : "No deleted files are retained";

@@ -1,10 +1,10 @@
-// The buttons that rename a file and delete a folder. Both pass an error to `report`.
+// The buttons that rename a file or folder, and delete a folder. Both pass an error to `report`.
 
 import { bytes, counted, html } from "../lib.js";
 import { command, query } from "../live.js";
 import { pageOf, parentOf, under } from "./file-paths.js";
 
-export function RenameFile({ path, report }) {
+export function Rename({ path, report }) {
   const rename = async () => {
     const name = prompt("New name, or a path that starts with /", path.split("/").at(-1));
     if (!name) return;

@@ -6,6 +6,8 @@ export const under = (folder, name) => (folder === "/" ? `/${name}` : `${folder}
 
 export const parentOf = (path) => path.slice(0, path.lastIndexOf("/")) || "/";
 
+export const isWithin = (path, folder) => `${path}/`.startsWith(under(folder, ""));
+
 export const contentUrl = (path) => `/v1/files/content${path.split("/").map(encodeURIComponent).join("/")}`;
 
 export const pageOf = (path) => to("files", ...path.split("/").filter(Boolean));

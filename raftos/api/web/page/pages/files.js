@@ -1,18 +1,22 @@
 // Files: a folder's entries, put there by dragging, fetched by a click, with their versions and where the copies are.
 
-import { Command, Empty, Icon, Loading, Said, ago, bytes, html, number, saveFile, shell, since, to, useEffect, useState, useVisitState } from "../lib.js";
-import { command, credential, hasLostQuorum, may, me, noResponse, useAnswer } from "../live.js";
+import { usePermissions } from "../access.js";
+import { Command, Empty, Icon, Loading, Said, ago, bytes, html, number, saveFile, shell, since, to, useState, useVisitState } from "../lib.js";
+import { command, credential, hasLostQuorum, me, noResponse, useAnswer } from "../live.js";
 import { Filter, Pager } from "../table.js";
 import { DeletedFiles } from "./deleted-files.js";
-import { DeleteFolder, RenameFile } from "./file-actions.js";
+import { DeleteFolder, Rename } from "./file-actions.js";
 import { contentUrl, pageOf, parentOf, under } from "./file-paths.js";
 import { Preview } from "./file-preview.js";
-import { useUploads } from "./upload-progress.js";
-import { droppedSources } from "./upload.js";
+import { usePagedSearch } from "./paged-search.js";
+import { useDrop, useUploads } from "./upload-progress.js";
 
 const PAGE = 500, VERSIONS_PAGE = 50;
-/** It does not exist until the first upload. */
 const home = () => `/home/${me.value?.name}`;
+/** The folders of a caller who may read everything. */
+const ownFolders = () => [home(), ...(me.value?.teams ?? []).map(({ team }) => `/${team}`)];
+
+const readOnly = (folder) => ({ bad: `Nothing was uploaded: you may not write to ${folder}.` });
 
 export function Files({ rest }) {
   const path = `/${rest.filter(Boolean).join("/")}`;
@@ -20,11 +24,24 @@ export function Files({ rest }) {
 }
 
 function Place({ path }) {
-  const { answer: stat, problem } = useAnswer("files/stat", { path }, "files.");
-  if (path === home() && stat?.kind !== "file") return html`<${Folder} path=${path} />`;
-  if (path !== "/" && problem && !stat) return html`<section class="card"><${Trail} path=${path} /><p class="problem">${problem}</p></section><${DeletedFiles} path=${path} />`;
-  if (path !== "/" && !stat) return html`<${Loading} />`;
-  return stat?.kind === "file" ? html`<${File} path=${path} stat=${stat} />` : html`<${Folder} path=${path} />`;
+  const { answer: stat, problem, isMissing } = useAnswer("files/stat", { path }, "files.");
+  const { may_write: mayWrite, places } = usePermissions("files", path);
+  const granted = places?.map((place) => place.name) ?? [];
+  if (!places || (path !== "/" && !stat && !problem)) return problem ? html`<p class="problem">${problem}</p>` : html`<${Loading} />`;
+  if (path === "/" && !granted.includes("/")) return html`<${Places} places=${places} />`;
+  const isUnused = isMissing && [home(), ...granted].includes(path); // Such a folder does not exist until the first upload.
+  if (path !== "/" && !stat && !isUnused) return html`<section class="card"><${Trail} path=${path} /><p class="problem">${problem}</p></section><${DeletedFiles} path=${path} />`;
+  return stat?.kind === "file" ? html`<${File} path=${path} stat=${stat} mayWrite=${mayWrite} />` : html`<${Folder} path=${path} mayWrite=${mayWrite} isGranted=${granted.includes(path)} />`;
+}
+
+/** The first page of a caller who may read only some folders. */
+function Places({ places }) {
+  const row = ({ name, may_write }) => html`
+    <li key=${name}><a href=${pageOf(name)}><${Icon} name="folder" /><span>${name}</span><small>${!may_write && "read-only"}</small></a></li>`;
+  if (!places.length) return html`<section class="card"><header><h1>Files</h1></header><${Empty} title="You have no folder">Ask an admin for a team or a policy.<//></section>`;
+  return html`
+    <section class="card"><header><h1>Files</h1></header><ul class="rows">${places.map(row)}</ul></section>
+    <${DeletedFiles} path="/" />`;
 }
 
 const Trail = ({ path }) => {
@@ -33,27 +50,14 @@ const Trail = ({ path }) => {
     <h1 class="trail">${parts.length ? html`<a href="#/files">Files</a>` : "Files"}${parts.map((part, at) => html` <span>/</span> ${at === parts.length - 1 ? part : html`<a href=${to("files", ...parts.slice(0, at + 1))}>${part}</a>`}`)}</h1>`;
 };
 
-/** A name that sorts after all that come before `start`, and before all that begin with it. */
-const justBefore = (start) => start.replace(/.$/su, (last) => `${String.fromCodePoint(Math.max(1, last.codePointAt(0) - 1))}\u{10FFFF}`);
-
-function Folder({ path }) {
-  const [position, setPosition] = useVisitState("position", null), [start, setStart] = useVisitState("start", ""), after = position ?? justBefore(start);
-  const { answer, problem, isMissing } = useAnswer("files/list", { path, after, limit: PAGE }, "files."), [over, setOver] = useState(false), [said, setSaid] = useState(null);
-  const items = answer?.items.filter((entry) => entry.name.startsWith(start));
-  const next = answer?.next?.startsWith(start) ? answer.next : null;
+/** `isGranted`: a grant names this very folder, so the caller could not give it another name. */
+function Folder({ path, mayWrite, isGranted }) {
+  const [position, setPosition] = useVisitState("position", null), [text, setText] = useVisitState("text", ""), [said, setSaid] = useState(null);
+  const { page, problem, isMissing } = usePagedSearch({ list: "files/list", field: "name", limit: PAGE, path, position, text });
+  const { items, next } = page ?? {};
   const uploads = useUploads(path);
-  useEffect(() => {
-    const handlers = Object.entries({
-      dragover: (event) => setOver(event.dataTransfer.types.includes("Files")),
-      dragleave: () => setOver(false),
-      drop: (event) => {
-        setOver(false);
-        if (may("user")) uploads.start(droppedSources(event));
-      },
-    });
-    for (const [type, handler] of handlers) addEventListener(type, handler);
-    return () => handlers.forEach(([type, handler]) => removeEventListener(type, handler));
-  }, []);
+  const over = useDrop(mayWrite ? uploads.start : () => setSaid(readOnly(path)));
+  const mayChange = path !== "/" && !isMissing && mayWrite;
   const create = async (event) => {
     event.preventDefault();
     const { name } = event.target.elements;
@@ -69,23 +73,26 @@ function Folder({ path }) {
   return html`
     <section class=${over ? "card over" : "card"}>
       <header class="wrap"><${Trail} path=${path} /><div class="actions">
-        ${path !== "/" && !isMissing && may("user") && html`<${DeleteFolder} path=${path} report=${setSaid} />`}
-        ${path === "/" && may("user") && html`<a class="quiet" href=${to("files", "home", me.value.name)}>${home()}</a>`}
-        ${may("user") && html`<label class="button"><${Icon} name="plus" />Upload<input class="unseen" type="file" multiple onChange=${(event) => { uploads.start([...event.target.files]); event.target.value = ""; }} /></label>`}</div></header>
-      <${Filter} label="Start of the name" value=${start} set=${(text) => { setStart(text); setPosition(null); }} />
+        ${mayChange && !isGranted && html`<${Rename} path=${path} report=${setSaid} />`}
+        ${mayChange && html`<${DeleteFolder} path=${path} report=${setSaid} />`}
+        ${path === "/" && mayWrite && ownFolders().map((folder) => html`<a class="quiet" href=${pageOf(folder)}>${folder}</a>`)}
+        ${mayWrite && html`<label class="button"><${Icon} name="plus" />Upload<input class="unseen" type="file" multiple onChange=${(event) => { uploads.start([...event.target.files]); event.target.value = ""; }} /></label>`}</div></header>
+      <${Filter} label="Part of the name" value=${text} set=${(typed) => { setText(typed); setPosition(null); }} />
       ${uploads.progress}
       <${Said} said=${said} />${problem && !isMissing && html`<p class="problem">${problem}</p>`}
-      ${start && items?.length === 0 ? html`<${Empty} title=${`No name begins with “${start}”`} />` : isMissing || items?.length === 0 ? html`<${Empty} title="Nothing here">Drop files or folders here, or <${Command}>${shell("raftos fs put photo.jpg", under(path, ""))}<//><//>` : html`<ul class="rows">${(items ?? []).map(row)}</ul>`}
+      ${text && items?.length === 0 ? html`<${Empty} title=${`No name contains “${text}”`} />` : isMissing || items?.length === 0 ? html`<${Empty} title="Nothing here">${mayWrite && html`Drop files or folders here, or <${Command}>${shell("raftos fs put photo.jpg", under(path, ""))}<//>`}<//>` : html`<ul class="rows">${(items ?? []).map(row)}</ul>`}
       <${Pager} position=${position} next=${next} set=${setPosition} />
-      ${may("user") && html`<form class="say" onSubmit=${create}><input name="name" required placeholder="New folder" aria-label="The name of a new folder" /><button class="quiet">Create folder</button></form>`}
+      ${mayWrite && html`<form class="say" onSubmit=${create}><input name="name" required placeholder="New folder" aria-label="The name of a new folder" /><button class="quiet">Create folder</button></form>`}
     </section>
     <${DeletedFiles} path=${path} />`;
 }
 
-function File({ path, stat }) {
+function File({ path, stat, mayWrite }) {
   const [before, setBefore] = useState(null), [busy, setBusy] = useState(false);
   const { answer: log } = useAnswer("files/log", { path, before, limit: VERSIONS_PAGE + 1 }, "files."), { answer: where } = useAnswer("chunks/replicas", { path, consistency: null }, "files.");
   const [said, setSaid] = useState(null), name = path.split("/").at(-1);
+  const uploads = useUploads(parentOf(path));
+  const over = useDrop(mayWrite ? uploads.start : () => setSaid(readOnly(parentOf(path))));
   const fetchIt = (version) => async () => {
     setSaid({ ok: "Downloading …" });
     try {
@@ -108,19 +115,20 @@ function File({ path, stat }) {
   const remove = () => confirm(`Delete ${path}? It can be restored only while its folder retains deleted files.`) && act("remove", { expect_version: stat.version_id || stat.version })();
   const facts = [["Size", bytes(stat.size_bytes)], ["Version", number(stat.version)], ["Written", since(stat.modified_ms)], ["Copies", where ? `on ${where.replicas.join(", ") || "no reachable member"}` : `${stat.copies} wanted`], ["SHA-256", html`<code>${stat.sha256}</code>`]];
   return html`
-    <section class="card">
+    <section class=${over ? "card over" : "card"}>
       <header class="wrap"><${Trail} path=${path} /><div class="actions">
-        ${may("user") && html`<${RenameFile} path=${path} report=${setSaid} />`}
+        ${mayWrite && html`<${Rename} path=${path} report=${setSaid} />`}
         <button class="button" onClick=${fetchIt()}>Download</button></div></header>
       <dl class="facts">${facts.map(([label, fact]) => html`<div><dt>${label}</dt><dd>${fact}</dd></div>`)}</dl>
       <${Said} said=${said} />
+      ${uploads.isUsed && html`<p class="hint">Dropped files go to <a href=${pageOf(parentOf(path))}>${parentOf(path)}</a>, under their own names.</p>${uploads.progress}`}
     </section>
     <${Preview} stat=${stat} />
-    <section class="card"><header><h2>Versions</h2>${may("user") && html`<button class="quiet danger" onClick=${remove}>Delete the file</button>`}</header>
+    <section class="card"><header><h2>Versions</h2>${mayWrite && html`<button class="quiet danger" onClick=${remove}>Delete the file</button>`}</header>
       <ul class="rows">${versions.map((each) => html`
         <li key=${each.version} class="kept version"><span><b>Version ${each.version}:</b> ${each.deleted ? "deleted" : bytes(each.size_bytes)} ${each.author && `by ${each.author}`}</span><small>${ago(each.modified_ms)}</small>
           ${!each.deleted && html`<button class="quiet" onClick=${fetchIt(each.version)}>Download</button>`}
-          ${!each.deleted && may("user") && each.version !== stat.version && html`<button class="quiet" disabled=${busy} onClick=${act("restore", { version: each.version })}>Restore</button>`}</li>`)}</ul>
+          ${!each.deleted && mayWrite && each.version !== stat.version && html`<button class="quiet" disabled=${busy} onClick=${act("restore", { version: each.version })}>Restore</button>`}</li>`)}</ul>
       <${Pager} position=${before} next=${log?.items.length > VERSIONS_PAGE && versions.at(-1).version} set=${setBefore} />
     </section>`;
 }

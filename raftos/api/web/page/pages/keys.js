@@ -1,7 +1,8 @@
 // Keys and held locks: browsed by folder, changed without overwriting anybody.
 
+import { namesHint, usePermissions, writable } from "../access.js";
 import { Command, Empty, Icon, Back, Said, Split, bytes, clock, html, lasted, number, shell, to, useEffect, useFilter, useRef, useState, date } from "../lib.js";
-import { clusterWallMs, command, may, newRequestId, on, query, useAnswer } from "../live.js";
+import { clusterWallMs, command, grantChanges, newRequestId, on, query, useAnswer } from "../live.js";
 import { Pager } from "../table.js";
 import { allowLeaving, useLeaveQuestion } from "../unsaved.js";
 
@@ -45,11 +46,13 @@ export function Keys({ rest }) {
         const found = await query("kv/list", { prefix, limit, by_folder: true, cursor: showsLocks ? null : position });
         if (!gone) { setPage({ ...found, folder }); setProblem(null); }
       } catch (error) {
-        if (!gone) setProblem(error.message);
+        if (gone) return;
+        setProblem(error.message);
+        if (error.status === 403) setPage(null);
       }
     }, isTyped ? TYPING_MS : 0);
     return () => { gone = true; clearTimeout(timer); };
-  }, [prefix, limit, position, fresh]);
+  }, [prefix, limit, position, fresh, grantChanges.value]);
   useEffect(() => {
     let timer = null;
     const stop = on("kv.", (event) => {
@@ -58,7 +61,12 @@ export function Keys({ rest }) {
     return () => { stop(); clearTimeout(timer); };
   }, [prefix]);
   const more = () => setExtended({ prefix, limit: Math.min(MOST, limit + PAGE) });
-  const { items = [], folders = [], cursor } = page ?? {};
+  const { may_write: mayWriteHere, places } = usePermissions("kv", folder);
+  const { items = [], folders: used = [], cursor } = page ?? {};
+  // The caller's own folders are listed even before their first key.
+  const granted = page && !prefix && !position ? (places ?? []).map((place) => place.name).filter((name) => name.endsWith("/")) : [];
+  const folders = [...new Set([...granted, ...used])];
+  const newPrefix = mayWriteHere ? folder : writable(places)[0]?.name;
   const own = (key) => key.slice(page.folder.length) || key;
   const into = (path, icon, label, note) => html`
     <li key=${path}><button onClick=${() => setPrefix(path)}><${Icon} name=${icon} /><span>${label}</span><small>${note}</small></button></li>`;
@@ -70,7 +78,7 @@ export function Keys({ rest }) {
       ${cursor && limit < MOST && html`<button class="quiet wide" onClick=${more}>Show more</button>`}`;
   const list = html`
     <section class="card list">
-      <header><h1>Keys</h1>${may("user") && html`<a class="button" href="#/keys/"><${Icon} name="plus" />New</a>`}</header>
+      <header><h1>Keys</h1>${newPrefix !== undefined && html`<a class="button" href="#/keys/"><${Icon} name="plus" />New</a>`}</header>
       <label class="find"><${Icon} name="search" /><input id="find" type="search" placeholder="Prefix …" aria-label="Key prefix" value=${prefix} onInput=${(event) => setPrefix(event.target.value)} /></label>
       ${folder && html`<ul class="rows">${into(folderOf(folder.slice(0, -1)), "back", `Up to ${folderOf(folder.slice(0, -1)) || "all keys"}`)}</ul>`}
       ${problem && html`<p class="problem">${problem}</p>`}
@@ -78,7 +86,7 @@ export function Keys({ rest }) {
       ${pager(showsLocks ? locks?.cursor : limit === MOST && cursor)}
     </section>`;
   const pane = chosen === undefined ? html`<section class="card pane"><${Empty} title="Choose a key">or create one.<//></section>`
-    : html`<${Key} key=${chosen} name=${chosen} folder=${showsLocks ? "" : folder} />`;
+    : html`<${Key} key=${chosen} name=${chosen} folder=${showsLocks ? "" : newPrefix ?? folder} />`;
   return html`<${Split} chosen=${chosen !== undefined} list=${list} pane=${pane} />`;
 }
 
@@ -103,11 +111,15 @@ function Locks({ page }) {
 
 /** The text in the form is the user's own until it is saved: what others write is shown, never put in its place. */
 function Key({ name, folder }) {
-  const isNew = name === "", [known, setKnown] = useState(null), [text, setText] = useState(""), [key, setKey] = useState(folder), [said, setSaid] = useState(null);
+  const isNew = name === "", [known, setKnown] = useState(null), [text, setText] = useState(""), [typedKey, setKey] = useState(null), [said, setSaid] = useState(null);
+  const key = typedKey ?? folder;
+  const permissions = usePermissions("kv", name);
+  const mayWrite = isNew ? writable(permissions.places).length > 0 : permissions.may_write;
+  const isDenied = !isNew && permissions.may_read === false;
   const request = useRef(null); // A write whose outcome is unknown, with its id, so that a retry is applied once.
   const [theirs, setTheirs] = useState(null), [saving, setSaving] = useState(false); // `theirs` conflicts with the form's text.
   const isSaved = text === (known?.value ?? "");
-  useLeaveQuestion(isSaved ? null : `Discard your unsaved edit of ${isNew ? "the new key" : name}?`);
+  useLeaveQuestion(isSaved || isDenied ? null : `Discard your unsaved edit of ${isNew ? "the new key" : name}?`);
   const [fresh, setFresh] = useState(0);
   useEffect(() => {
     let timer = null;
@@ -148,6 +160,11 @@ function Key({ name, folder }) {
       setSaid({ bad: `Version ${done.version} was written, but may no longer be the latest: ${error.message}` });
     }
   };
+  // The member words a conflict in revisions, but this page shows versions.
+  const report = (error) => {
+    const conflict = isNew ? `${key} exists. Choose another name, or open that key.` : "Nothing was changed, because another client was first.";
+    setSaid({ bad: error.code === "conflict" ? conflict : error.message });
+  };
   const save = async (event) => {
     event.preventDefault();
     const ttl_ms = known?.expires_ms ? Math.max(MIN_TTL_MS, known.expires_ms - clusterWallMs()) : null;
@@ -163,7 +180,7 @@ function Key({ name, folder }) {
       } else await verify(done);
     } catch (error) {
       request.current = error.code === "outcome_unknown" ? wanted : null;
-      setSaid({ bad: error.message });
+      report(error);
     }
     setSaving(false);
   };
@@ -174,22 +191,24 @@ function Key({ name, folder }) {
       allowLeaving();
       location.hash = "#/keys";
     } catch (error) {
-      setSaid({ bad: error.message });
+      report(error);
     }
   };
   const facts = known === ABSENT ? "does not exist" : known && `version ${known.version} · revision ${number(known.revision)}${known.expires_ms ? ` · expires ${date(known.expires_ms)}` : ""}`;
+  if (isDenied) return html`<section class="card pane"><header><${Back} page="keys" /><h2>${name}</h2></header><p class="problem">You may not read this key.</p></section>`;
   return html`
     <form class="card pane" onSubmit=${save} data-saved=${String(isSaved)}>
       <header><${Back} page="keys" /><h2>${isNew ? "A new key" : name}</h2>${known && html`<small>${facts}</small>`}</header>
-      ${isNew && html`<label>Key<input required value=${key} onInput=${(event) => { setKey(event.target.value); request.current = null; }} /></label>`}
+      ${isNew && html`<label>Key<input required value=${key} onInput=${(event) => { setKey(event.target.value); request.current = null; }} /></label><p class="hint">${namesHint(permissions.places)}</p>`}
       ${known?.value_base64 ? html`<p class="hint grow">Not text: ${bytes(atob(known.value_base64).length)}.</p>` : html`
         <label class="grow"><span class="unseen">Value</span>
-          <textarea spellcheck="false" readonly=${!may("user") || !(isNew || known)} value=${shown(text)} onInput=${(event) => { setText(withEdit(text, event.target.value)); request.current = null; }}></textarea></label>`}
+          <textarea spellcheck="false" readonly=${!mayWrite || !(isNew || known)} value=${shown(text)} onInput=${(event) => { setText(withEdit(text, event.target.value)); setKey(key); request.current = null; }}></textarea></label>`}
       ${!(theirs && said?.ok) && html`<${Said} said=${said} />`}
       ${theirs && html`<${Theirs} found=${theirs} take=${() => take(theirs)} keep=${() => adopt({ ...theirs, value_base64: null })} />`}
       <footer>
-        ${may("user") && !known?.value_base64 && html`<button class="button" disabled=${saving}>Save</button>`}
-        ${may("user") && known?.version > 0 && html`<button type="button" class="quiet danger" onClick=${remove}>Delete</button>`}
+        ${mayWrite && !known?.value_base64 && html`<button class="button" disabled=${saving}>Save</button>`}
+        ${mayWrite && known?.version > 0 && html`<button type="button" class="quiet danger" onClick=${remove}>Delete</button>`}
+        ${mayWrite === false && html`<small>read-only</small>`}
         <span class="grow"></span>${!isNew && html`<${Command}>${shell("raftos kv get", name)}<//>`}
       </footer>
     </form>`;

@@ -1,8 +1,9 @@
 // Secrets. The page writes values but never reads them.
 
+import { namesHint, usePermissions, writable } from "../access.js";
 import { Field, Form, Remove, useAction } from "../form.js";
 import { date, html, useEffect, useFilter, useState } from "../lib.js";
-import { command, may, query, useAnswer } from "../live.js";
+import { command, query, useAnswer } from "../live.js";
 import { Filter, Pager, ResultTable } from "../table.js";
 
 const MAX_BYTES = 64 * 1024;
@@ -23,6 +24,8 @@ export function Secrets({ rest: [chosen = ""] }) {
   useEffect(() => setPrefix(chosen || prefix), [chosen]);
   useEffect(() => setAfter(null), [prefix]);
   const secrets = useAnswer("secrets/list", { prefix, after }, "poll", action.changes);
+  const { places } = usePermissions("secret");
+  const mayDelete = (name) => writable(places).some((place) => name.startsWith(place.name));
 
   const save = async ({ name, value, file }) => {
     const value_base64 = await encodedValue(value, file);
@@ -50,7 +53,7 @@ export function Secrets({ rest: [chosen = ""] }) {
     Version: (each) => each.version,
     Updated: (each) => date(each.updated_ms),
     Action: ({ name }) =>
-      !may("user")
+      !mayDelete(name)
         ? null
         : html`<${Remove} action=${action} name=${name} remove=${remove(name)}
       question=${`Delete the secret ${name}? Tasks that need it can no longer start.`} />`,
@@ -63,10 +66,10 @@ export function Secrets({ rest: [chosen = ""] }) {
       ${action.message}
     </section>
     ${
-      may("user") &&
+      writable(places).length > 0 &&
       html`
       <${Form} title="Store a secret" button="Store" action=${action} submit=${save}>
-        <${Field} label="Name" name="name" required autocomplete="username" />
+        <${Field} label="Name" name="name" required autocomplete="username" hint=${namesHint(places)} />
         <${Field} label="Value" name="value" type="password" autocomplete="new-password" onPaste=${rejectLines} />
         <${Field} label="Or a file" name="file" type="file" hint="Stored byte for byte, up to 64 KiB." />
       <//>`

@@ -4,7 +4,7 @@
 import { kept } from "../kept.js";
 import { bytes, counted, html, number, useEffect, useRef, useState } from "../lib.js";
 import { useLeaveQuestion } from "../unsaved.js";
-import { INTERRUPTED, Upload } from "./upload.js";
+import { INTERRUPTED, Upload, droppedSources } from "./upload.js";
 
 const isRunning = (upload) => upload.phase !== "finished";
 
@@ -68,7 +68,28 @@ export function useUploads(folder) {
     ...earlier.map(([path, record]) => html`<${Unstored} folder=${path} ...${record} />`),
     ...uploads.current.map((upload) => html`<${Progress} upload=${upload} />`),
   ];
-  return { start, progress };
+  return { start, progress, isUsed: uploads.current.length > 0 };
+}
+
+/** Calls `onDrop(sources)` for files that are dropped anywhere on the page. Returns whether some are over it. */
+export function useDrop(onDrop) {
+  const [isOver, setOver] = useState(false);
+  const latest = useRef();
+  latest.current = onDrop;
+  useEffect(() => {
+    const handlers = Object.entries({
+      dragover: (event) => setOver(event.dataTransfer.types.includes("Files")),
+      dragleave: () => setOver(false),
+      drop: (event) => {
+        setOver(false);
+        const sources = droppedSources(event);
+        if (sources.length) latest.current(sources);
+      },
+    });
+    for (const [type, handler] of handlers) addEventListener(type, handler);
+    return () => handlers.forEach(([type, handler]) => removeEventListener(type, handler));
+  }, []);
+  return isOver;
 }
 
 const Unstored = ({ folder, count, failures }) => html`
