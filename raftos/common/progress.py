@@ -110,6 +110,11 @@ class WorkMeter:
             return job()
 
     @property
+    def is_active(self) -> bool:
+        """Whether a thread is in one of the steps."""
+        return bool(self._steps)
+
+    @property
     def position(self) -> int:
         """A number that changes while any of the work advances."""
         with self._lock:

@@ -82,11 +82,16 @@ def start_writeback(descriptor: int, offset: int = 0, size_bytes: int = 0) -> No
 
 def write_back(descriptor: int, start: int, end: int) -> None:
     """Write a range's dirty pages in small steps. Raises OSError, which a later sync may not repeat."""
-    flags = SYNC_FILE_RANGE_WRITE | SYNC_FILE_RANGE_WAIT_AFTER
     for offset in range(start, end, WRITE_BACK_STEP_BYTES):
-        code = _sync_file_range(descriptor, offset, WRITE_BACK_STEP_BYTES, flags)
-        if code not in {0, errno.ENOSYS, errno.ENOTSUP, errno.EINVAL, errno.EPERM}:  # A sandbox may lack it.
-            raise OSError(code, os.strerror(code))
+        write_range(descriptor, offset, WRITE_BACK_STEP_BYTES)
+
+
+def write_range(descriptor: int, offset: int, size_bytes: int) -> None:
+    """Write one step of `write_back`, and wait for it. Raises as that does."""
+    flags = SYNC_FILE_RANGE_WRITE | SYNC_FILE_RANGE_WAIT_AFTER
+    code = _sync_file_range(descriptor, offset, size_bytes, flags)
+    if code not in {0, errno.ENOSYS, errno.ENOTSUP, errno.EINVAL, errno.EPERM}:  # A sandbox may lack it.
+        raise OSError(code, os.strerror(code))
 
 
 def _sync_file_range(descriptor: int, offset: int, size_bytes: int, flags: int) -> int:

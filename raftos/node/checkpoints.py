@@ -3,17 +3,22 @@
 The first commit after a complete checkpoint restarts the WAL, and syncs its header. So the WAL is pinned
 while it is moved, and a thread restarts it. Entries are not applied during the three syncs of a restart,
 which on a slow or busy disk is therefore put off until the WAL reaches its size limit.
+
+Under sustained writes, the members take turns, and each moves its WAL in steps, without a large sync.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import sqlite3
 import time
+from collections.abc import Callable
 
 import structlog
 
-from raftos.node.checkpoint_schedule import History, Observation, after_attempt, after_poll, decide
+from raftos.node.checkpoint_schedule import History, Observation, after_attempt, after_poll, decide, is_turn
+from raftos.node.writeback import Writeback
 from raftos.state.machine import CannotApply, Machine
 
 MAX_ROUNDS = 8
@@ -30,6 +35,10 @@ RESTART_BYTES = 4 << 20
 """A WAL of this size is restarted before its limit if the disk is quick, so that its space is reused."""
 QUICK_S = 0.02
 """If moving the WAL took less than this, the syncs of a restart will not pause the writer for long."""
+LAST_STEPS_BYTES = 2 << 20
+"""Once a round in steps has moved less than this, what remains is moved while the writer is paused."""
+MIN_SHRINK = 0.85
+"""So it is after a round that moved more than this share of the previous one: the writes keep pace."""
 
 _log = structlog.get_logger(__name__)
 
@@ -37,11 +46,13 @@ _log = structlog.get_logger(__name__)
 class Checkpointer:
     """The background job that runs a checkpoint whenever `checkpoint_schedule.py` finds one due."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: Machine, writeback: Writeback, rank: Callable[[], tuple[int, int]]) -> None:
+        """`rank` returns this member's position among the members, and their number."""
         self._machine = machine
+        self._writeback = writeback
+        self._rank = rank
         index = machine.applied_index
         self._history = History(polled_index=index, checkpointed_index=index, finished_s=time.monotonic())
-        self._is_failing = False
 
     def has_work(self) -> bool:
         """Return whether entries were applied since the last checkpoint, or the WAL is oversized."""
@@ -50,22 +61,25 @@ class Checkpointer:
 
     async def run(self) -> None:
         """Run a checkpoint if one is due, and record the attempt."""
-        start = self._observe()
+        machine = self._machine
+        start = self._observe(await asyncio.to_thread(machine.wal_used_bytes))
         decision = decide(self._history, start)
         self._history = after_poll(self._history, start)
         if not decision.is_due:
             return
+        succeeded = True
         try:
-            await checkpoint(self._machine, may_be_evicted=decision.may_be_evicted)
+            if decision.in_steps:
+                await checkpoint_in_steps(machine, self._writeback)
+            else:
+                await checkpoint(machine, may_be_evicted=decision.may_be_evicted)
         except (CannotApply, sqlite3.Error) as error:
-            if not self._is_failing:
+            if not self._history.has_failed:
                 _log.warning("cannot checkpoint the state; retrying later", reason=str(error))
-            self._is_failing = True
-        else:
-            self._is_failing = False
-        self._history = after_attempt(self._history, start, self._observe(), succeeded=not self._is_failing)
+            succeeded = False
+        self._history = after_attempt(self._history, start, self._observe(), succeeded=succeeded)
 
-    def _observe(self) -> Observation:
+    def _observe(self, wal_used_bytes: int = 0) -> Observation:
         machine = self._machine
         return Observation(
             now_s=time.monotonic(),
@@ -76,6 +90,11 @@ class Checkpointer:
             has_waited_for_disk=machine.disk_waits.is_recent,
             is_wal_oversized=machine.is_wal_oversized,
             needs_space=machine.space.should_reclaim,
+            wal_used_bytes=wal_used_bytes,
+            wal_limit_bytes=machine.wal_limit_bytes,
+            has_long_reads=machine.has_long_reads(),
+            is_snapshotting=machine.work.is_active,
+            is_own_turn=is_turn(machine.time_ms, *self._rank()),
         )
 
 
@@ -96,6 +115,31 @@ async def checkpoint(machine: Machine, *, may_be_evicted: bool = False) -> None:
         await _restart(machine, truncate=truncate)
     elif is_cheap or machine.space.should_reclaim:
         await _restart(machine, truncate=False)
+
+
+async def checkpoint_in_steps(machine: Machine, writeback: Writeback) -> None:
+    """Move and restart the WAL of a busy member, without a large sync. Raises CannotApply, sqlite3.Error.
+
+    SQLite syncs the database file only if a checkpoint reaches the end of the WAL. So each round commits
+    once behind its pin, and then writes the dirty pages back itself. The restart still makes all its syncs,
+    which find little to write.
+    """
+    moved_bytes = 0
+    previous_bytes = math.inf
+    async with writeback.lock:
+        for _ in range(MAX_ROUNDS):
+            machine.try_save()
+            with machine.wal_pinned(partial=True):
+                await asyncio.to_thread(writeback.write_wal, moved_bytes)
+                size_bytes = await asyncio.to_thread(machine.checkpoint)
+            round_bytes = size_bytes - moved_bytes
+            moved_bytes = size_bytes
+            await asyncio.to_thread(writeback.write_state, round_bytes)
+            if not LAST_STEPS_BYTES <= round_bytes < MIN_SHRINK * previous_bytes or machine.has_long_reads():
+                break
+            previous_bytes = round_bytes
+        if not machine.has_long_reads():
+            await _restart(machine, truncate=False)
 
 
 async def _catch_up(machine: Machine, moved_bytes: int) -> None:

@@ -12,13 +12,14 @@ import shutil
 from collections.abc import Callable
 from contextlib import suppress
 
+from raftos.common.pacing import Pacer
 from raftos.consensus.base import Role
 from raftos.consensus.journal.scrub import find_damage, find_missing
 from raftos.consensus.replay import FAILURES, mismatch, replayed_digest, scratch_folder
 from raftos.consensus.snapshots import CorruptSnapshot
 from raftos.consensus.startup import Opened
 from raftos.errors import RaftosError
-from raftos.member.health.low_priority import Pacer, run_in_background
+from raftos.member.health.low_priority import run_in_background
 from raftos.member.member import Member
 from raftos.member.snapshot_wait import held_snapshot
 

@@ -1,8 +1,8 @@
 """Spreads the disk writes of large snapshots and checkpoints over time, and reads an evicted state back.
 
 Otherwise one sync sends a gigabyte to the disk, and a read on the event loop waits behind it for longer than
-an election timeout. This makes nothing durable. It waits only for the copy, which is never synced, so it
-leaves every error of the state to the next sync.
+an election timeout. This makes nothing durable. Waiting for a range takes its error from the next sync, so
+the state and its WAL are awaited only through `Machine.write_range`. The copy is never synced.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pathlib import Path
 
 from raftos.common.system import start_writeback, write_back
 from raftos.state import db_files
-from raftos.state.machine import Machine
+from raftos.state.machine import CannotApply, Machine
 
 BUSY_S = 0.02
 """The pause between runs while a large file is written. Short, so that few dirty pages accumulate."""
@@ -26,20 +26,24 @@ COPY_RUN_BYTES = 32 << 20
 """The most of the copy that one run writes, so that the state and its WAL get their turns."""
 LARGE_WAL_BYTES = 16 << 20
 """A smaller write-ahead log (WAL) is left to the sync of its checkpoint."""
-WAL_STEP_BYTES = 1 << 20
-"""The WAL is written in small steps, so that a journal sync never waits behind much."""
-WAL_PAUSE_S = 0.01
-"""The pause after a step that had dirty pages, in which the disk is free for the journal."""
-DIRTY_STEP_CPU_S = 0.00006
-"""A step that takes more CPU time than this had dirty pages. The system call does not report them."""
-MAX_WAL_PACING_S = 0.5
-"""After this long, the remaining steps get no pauses, so that the writeback keeps up with the writes."""
+STEP_BYTES = 1 << 20
+"""The state and its WAL are written in small steps, so that a journal sync never waits behind much."""
+STEP_REST_SHARE = 0.5
+"""After each step, the disk is left to the journal for this multiple of the step's duration."""
+MIN_REST_S = 0.001
+"""A step that earns a shorter rest had next to nothing to write."""
+MAX_RESTS_S = 1.0
+"""The sum of the rests in one pass over a file, so that the writeback keeps up on a slow disk."""
 MAX_PREFETCH_BYTES = 256 << 20
 """A state up to this size is read in one pass when the writer misses a page. A larger one may not fit."""
 PREFETCH_STEP_BYTES = 1 << 20
 """The buffer of that pass. Its content is discarded, because the aim is to fill the kernel's cache."""
 PREFETCH_REST_S = 30.0
 """The least time between two passes, so that a state that keeps being evicted is not read constantly."""
+TOUCH_S = 2.0
+"""How often a busy member reads its large WAL, whose old frames would otherwise leave the cache first."""
+TOUCH_REST_SHARE = 50
+"""A slow read postpones the next by this multiple of its duration, because the WAL does not fit the cache."""
 
 
 class Writeback:
@@ -52,6 +56,10 @@ class Writeback:
         self._copy = machine.folder / db_files.COPY_NAME
         self._copy_written_bytes = 0
         self._saved_index = 0
+        self._touched_index = machine.applied_index
+        self._next_touch_s = 0.0
+        self.lock = asyncio.Lock()
+        """Held during a run, and by a checkpoint that calls `write_wal` and `write_state` itself."""
 
     def is_busy(self) -> bool:
         """Return whether the state, its WAL or its copy may be receiving large writes."""
@@ -61,7 +69,12 @@ class Writeback:
 
     async def run(self) -> float | None:
         """Do one round of work. Returns the pause before the next, or None for the job's usual interval."""
+        async with self.lock:
+            return await self._run()
+
+    async def _run(self) -> float | None:
         await self._prefetch_if_evicted()
+        await self._keep_wal_cached()
         await self._write_wal_if_changed()
         is_busy = self.is_busy()
         if not is_busy and not self._has_deleted_file():
@@ -83,7 +96,24 @@ class Writeback:
         has_changed = machine.saved_index != self._saved_index or machine.is_applying
         self._saved_index = machine.saved_index
         if has_changed and machine.wal_bytes > LARGE_WAL_BYTES:
-            await asyncio.to_thread(self._write_wal)
+            with suppress(CannotApply):  # The member exits for it.
+                await asyncio.to_thread(self.write_wal)
+
+    async def _keep_wal_cached(self) -> None:
+        """A frame does not align with the kernel's pages, so overwriting an evicted one waits for a read."""
+        machine = self._machine
+        began_s = time.monotonic()
+        if began_s < self._next_touch_s or machine.applied_index == self._touched_index:
+            return
+        self._touched_index = machine.applied_index
+        if machine.wal_bytes > LARGE_WAL_BYTES:
+            await asyncio.to_thread(self._touch_wal)
+        self._next_touch_s = began_s + max(TOUCH_S, TOUCH_REST_SHARE * (time.monotonic() - began_s))
+
+    def _touch_wal(self) -> None:
+        path = db_files.beside(db_files.current_file(self._machine.folder), "-wal")
+        with suppress(OSError), path.open("rb", buffering=0) as file, Path(os.devnull).open("wb") as nowhere:
+            os.sendfile(nowhere.fileno(), file.fileno(), 0, MAX_PREFETCH_BYTES)
 
     def _has_deleted_file(self) -> bool:
         return any(os.fstat(descriptor).st_nlink == 0 for descriptor in self._descriptors.values())
@@ -103,17 +133,31 @@ class Writeback:
                 for offset in range(0, size_bytes, len(buffer)):
                     os.preadv(self._open(state), [buffer], offset)
 
-    def _write_wal(self) -> None:
-        """Start the writeback of the WAL in small steps, pausing after those with dirty pages."""
-        path = db_files.beside(db_files.current_file(self._machine.folder), "-wal")
-        with suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
-            pace_until_s = time.monotonic() + MAX_WAL_PACING_S
-            for offset in range(0, os.fstat(file.fileno()).st_size, WAL_STEP_BYTES):
-                began_s = time.thread_time()
-                start_writeback(file.fileno(), offset, WAL_STEP_BYTES)
-                had_dirty_pages = time.thread_time() - began_s > DIRTY_STEP_CPU_S
-                if had_dirty_pages and time.monotonic() < pace_until_s:
-                    time.sleep(WAL_PAUSE_S)
+    def write_wal(self, start: int = 0) -> None:
+        """Write the WAL's current frames from an offset on, in steps. Raises CannotApply."""
+        state = db_files.current_file(self._machine.folder)
+        with suppress(FileNotFoundError), db_files.beside(state, "-wal").open("rb", buffering=0) as file:
+            self._write_steps(state, file.fileno(), range(start, self._machine.wal_used_bytes(), STEP_BYTES))
+
+    def write_state(self, dirty_bytes: int) -> None:
+        """Write the pages that a partial checkpoint has left dirty, in steps. Raises CannotApply."""
+        state = db_files.current_file(self._machine.folder)
+        with suppress(FileNotFoundError):
+            descriptor = self._open(state)
+            size_bytes = os.fstat(descriptor).st_size
+            # The dirty pages are scattered, so a step covers a range that has about STEP_BYTES of them.
+            step_bytes = STEP_BYTES * max(1, size_bytes // max(STEP_BYTES, dirty_bytes))
+            self._write_steps(state, descriptor, range(0, size_bytes, step_bytes))
+
+    def _write_steps(self, state: Path, descriptor: int, offsets: range) -> None:
+        left_s = MAX_RESTS_S
+        for offset in offsets:
+            began_s = time.monotonic()
+            self._machine.write_range(state, descriptor, offset, offsets.step)
+            rest_s = min(STEP_REST_SHARE * (time.monotonic() - began_s), left_s)
+            if rest_s >= MIN_REST_S:
+                time.sleep(rest_s)
+                left_s -= rest_s
 
     def _write_copy(self) -> bool:
         """Write back the next part of a large copy of the state, and return whether more may follow.

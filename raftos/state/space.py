@@ -17,7 +17,9 @@ import msgspec
 
 from raftos.state import db_files
 
-MAX_FLOOR_BYTES = 256 * 2**20
+SMALL_FLOOR_BYTES = 256 * 2**20
+MAX_FLOOR_BYTES = 640 * 2**20
+"""The write-ahead log's limit, which grows with the disk, and 128 MiB for the journal."""
 MAX_MARGIN_BYTES = 10 * 2**30
 
 
@@ -28,7 +30,8 @@ def margin_bytes(capacity_bytes: int) -> int:
 
 def floor_bytes(capacity_bytes: int) -> int:
     """Return the fixed part of a disk's reserve, for the journal and the write-ahead log."""
-    return min(capacity_bytes // 8, MAX_FLOOR_BYTES)
+    small_bytes = min(capacity_bytes // 8, SMALL_FLOOR_BYTES)
+    return max(small_bytes, min(capacity_bytes // 20, MAX_FLOOR_BYTES))
 
 
 class DiskSpace(msgspec.Struct, frozen=True):

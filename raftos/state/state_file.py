@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from raftos.common.durable import sync_folder
+from raftos.common.system import write_range
 from raftos.state import snapshot, storage
 from raftos.state.db_files import Place
 from raftos.state.snapshot import Copied
@@ -50,6 +51,20 @@ class StateFile:
                     return 0
                 self.note_error(error)
                 raise CannotWrite(f"cannot write the state to disk: {error}; free some space") from error
+
+    def write_range(self, path: Path, descriptor: int, offset: int, size_bytes: int) -> None:
+        """Write a range of the state file `path` or its WAL, and wait for it. Raises CannotApply.
+
+        Waiting takes a write error away from the next sync, so such an error counts as a failed sync.
+        """
+        with self._disk_lock:
+            self._raise_if_sync_failed()
+            try:
+                write_range(descriptor, offset, size_bytes)
+            except OSError as error:
+                if path == self._place.path:
+                    self.sync_trouble = f"cannot sync the state: {error}; check the disk and start again"
+                    raise CannotApply(self.sync_trouble) from error
 
     def copy_to(self, path: Path, *, pinned: bool = False, pace: Callable[[], None] | None = None) -> Copied:
         """Write a consistent copy of the state to `path`. `apply` may run meanwhile.

@@ -30,6 +30,7 @@ from typing import Any, NamedTuple, Protocol, Self
 
 import structlog
 
+from raftos.common.pacing import Pacer
 from raftos.consensus.configuration import decode
 from raftos.consensus.journal import Journal
 from raftos.consensus.raft.core import Offer
@@ -58,6 +59,10 @@ CHEAP_S = 0.25
 MAX_LOG_SHARE = 16
 """That pause ends once the log has this many times the state's size, or half of the spare disk space."""
 NEARLY_DUE_SHARE = 0.5
+PACED_REST_SHARE = 9
+"""All members snapshot at one index. While writes go on, each uses only a tenth of a core for it."""
+PACED_S = 9.0
+"""How long each phase is paced. Below the verifier's `ROUND_S`, so that peers wait for the digest."""
 _REMEDY = "run a version that can, or stop this member and remove that file"
 
 Copier = Callable[[Path, Callable[[Copied | RaftosError], None]], None]
@@ -203,6 +208,8 @@ class SnapshotManager:
         self._version = version
         self._creating = False
         self._took_s = 0.0
+        self._pacers: list[Pacer] = []
+        """Those of the snapshot in progress."""
         self._waiting: list[_SnapshotRequest] = []
         self._deferred_trim_index: int | None = None
         """The index up to which a postponed log compaction may delete entries; None if none is postponed.
@@ -335,6 +342,18 @@ class SnapshotManager:
             enough_bytes = max(enough_bytes, min(MAX_LOG_SHARE * space.live_bytes, space.spare_bytes))
         return late or self._journal.bytes_since(index) >= share * enough_bytes
 
+    def new_pacer(self) -> Pacer:
+        """Return the pacer for one phase of the snapshot in progress."""
+        pacer = Pacer(self._paced_position, rest_share=PACED_REST_SHARE, paced_s=PACED_S)
+        self._pacers.append(pacer)
+        return pacer
+
+    def _paced_position(self) -> int:
+        """Return the applied index, or a constant while something waits for the snapshot. Thread-safe."""
+        machine = self._machine
+        is_urgent = self._waiting or machine.space.should_reclaim or machine.is_wal_oversized
+        return 0 if is_urgent else machine.applied_index
+
     def _configuration_at(self, index: int) -> bytes | None:
         """Return the encoded configuration at `index`; None if this member has not received one yet."""
         mark = self._journal.mark_at(index)
@@ -347,6 +366,7 @@ class SnapshotManager:
             return
         self._creating = True
         self._began_at = self._io.now()
+        self._pacers = []
         self._copier(self._copy, self._on_copied)
 
     def _on_copied(self, copied: Copied | RaftosError) -> None:
@@ -402,7 +422,9 @@ class SnapshotManager:
         Raises OSError if the snapshot would leave too little disk space for the Raft log.
         """
         space = self._machine.space
+        pace = self.new_pacer()
         for piece in pieces_of(self._copy):
+            pace()
             require_room(self._copy.parent, len(piece))
             space.snapshot_bytes += int(len(piece) * space.snapshot_ratio)
             yield piece
@@ -422,7 +444,7 @@ class SnapshotManager:
             )
             return
         log.info("made a snapshot", index=stored.header.index, size_bytes=stored.size_bytes)
-        self._took_s = self._io.now() - self._began_at
+        self._took_s = self._io.now() - self._began_at - sum(pacer.rested_s for pacer in self._pacers)
         self._notify_replica(stored)
         self._complete_requests(stored)
         self._compact()

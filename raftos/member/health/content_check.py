@@ -14,9 +14,10 @@ from contextlib import closing
 
 import structlog
 
+from raftos.common.pacing import Pacer
 from raftos.consensus.base import Consensus
 from raftos.errors import InvalidInput, RaftosError
-from raftos.member.health.low_priority import Pacer, run_in_background
+from raftos.member.health.low_priority import run_in_background
 from raftos.state.machine import Machine
 from raftos.state.view import StateView, Viewed
 

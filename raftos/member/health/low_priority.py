@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -13,10 +12,6 @@ from typing import TypeVar, TypeVarTuple
 
 NICENESS = 10
 """Not the lowest priority: on a busy host, the thread would be descheduled for long with the GIL held."""
-PACED_S = 120.0
-"""A read rests only during this time, because the write-ahead log grows until the read ends."""
-REST_SHARE = 29
-"""While the member serves writes, a paced thread rests this many times as long as it has worked."""
 
 Arguments = TypeVarTuple("Arguments")
 Result = TypeVar("Result")
@@ -48,26 +43,3 @@ def start_thread(function: Callable[[], Result], *, is_low_priority: bool) -> Fu
     future.set_running_or_notify_cancel()
     threading.Thread(target=run, name="scan", daemon=True).start()
     return future
-
-
-class Pacer:
-    """Slows a long read down while the member is busy.
-
-    Called between the steps of a long read, on its thread. `position` changes while the member is busy.
-    """
-
-    def __init__(self, position: Callable[[], int]) -> None:
-        self.cancelled = threading.Event()
-        self._position = position
-        self._seen = position()
-        self._worked_s = 0.0
-        self._paced_until_s = time.monotonic() + PACED_S
-
-    def __call__(self) -> None:
-        """Rest in proportion to the work since the last call. Raises InterruptedError once cancelled."""
-        position, self._seen = self._seen, self._position()
-        should_rest = position != self._seen and time.monotonic() < self._paced_until_s
-        rest_s = REST_SHARE * (time.thread_time() - self._worked_s) if should_rest else 0.0
-        if self.cancelled.wait(min(rest_s, PACED_S)):
-            raise InterruptedError("the read was cancelled")
-        self._worked_s = time.thread_time()

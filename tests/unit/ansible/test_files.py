@@ -108,7 +108,8 @@ def test_saved_secret_may_have_a_bom_but_not_two_lines(tmp_path):
 
 
 def test_collection_knows_the_members_reserve():
-    assert preflight.MAX_FLOOR_BYTES == space.MAX_FLOOR_BYTES
+    for capacity_bytes in (2**power for power in range(25, 42)):
+        assert preflight.floor_bytes(capacity_bytes) == space.floor_bytes(capacity_bytes)
 
 
 @pytest.mark.parametrize("broken", [None, "du", "findmnt"])

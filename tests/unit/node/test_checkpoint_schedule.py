@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from raftos.node.checkpoint_schedule import History, Observation, after_attempt, after_poll, decide
+from raftos.node.checkpoint_schedule import History, Observation, after_attempt, after_poll, decide, is_turn
 
 HISTORY = History(polled_index=20, checkpointed_index=10, disk_reads=3, finished_s=100.0, rest_s=5.0)
 BUSY = Observation(
@@ -15,8 +15,10 @@ BUSY = Observation(
     has_waited_for_disk=False,
     is_wal_oversized=False,
     needs_space=False,
+    wal_limit_bytes=512 << 20,
 )
 IDLE = replace(BUSY, applied_index=HISTORY.polled_index)
+DUE = replace(BUSY, wal_used_bytes=96 << 20)
 UNSAVED = replace(BUSY, saved_index=HISTORY.checkpointed_index)
 
 # What each poll sees, and how many seconds after the last checkpoint the next is due.
@@ -32,6 +34,14 @@ WAITS = {
     "nothing saved": (UNSAVED, None),
     "nothing saved, oversized": (replace(UNSAVED, is_wal_oversized=True), None),
     "nothing saved, oversized, needs space": (replace(UNSAVED, is_wal_oversized=True, needs_space=True), 0),
+    "large WAL": (replace(BUSY, wal_used_bytes=20 << 20), None),
+    "large WAL, idle": (replace(IDLE, wal_used_bytes=20 << 20), 2),
+    "large WAL, needs space": (replace(BUSY, wal_used_bytes=20 << 20, needs_space=True), 5),
+    "due WAL": (DUE, 2),
+    "due WAL, another's turn": (replace(DUE, is_own_turn=False), None),
+    "due WAL, snapshot": (replace(DUE, is_snapshotting=True), None),
+    "WAL at its limit": (replace(DUE, wal_limit_bytes=96 << 20, is_own_turn=False, is_snapshotting=True), 2),
+    "WAL at its limit, long read": (replace(DUE, wal_limit_bytes=96 << 20, has_long_reads=True), None),
 }
 
 
@@ -82,3 +92,15 @@ def test_only_a_failed_attempt_is_repeated(succeeded, wait_s, may_be_evicted):
     history = after_attempt(HISTORY, BUSY, end, succeeded=succeeded)
     assert seconds_until_due(history, end) == wait_s
     assert decide(history, end).may_be_evicted == may_be_evicted
+
+
+def test_failed_checkpoint_is_retried_without_steps():
+    assert decide(HISTORY, DUE).in_steps
+    assert not decide(after_attempt(HISTORY, DUE, DUE, succeeded=False), DUE).in_steps
+
+
+@pytest.mark.parametrize("members", [1, 3, 5])
+def test_each_member_has_a_turn_and_shares_it_with_none(members):
+    turns = [[rank for rank in range(members) if is_turn(ms, rank, members)] for ms in range(0, 13_000, 250)]
+    assert max(map(len, turns)) == 1
+    assert {rank for ranks in turns for rank in ranks} == set(range(members))

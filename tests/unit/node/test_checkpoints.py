@@ -1,13 +1,17 @@
 """Only a thread restarts the write-ahead log, and the event loop never waits for it."""
 
 import asyncio
+import errno
+import os
 import threading
 import time
 
 import pytest
 
+from raftos.common import system
 from raftos.node import checkpoints
-from raftos.state import storage
+from raftos.node.writeback import Writeback
+from raftos.state import db_files, storage
 from raftos.state.command import encode_request, is_ok, new_request_id
 from raftos.state.domains import kv
 from tests.unit.consensus.driver_harness import leading
@@ -88,3 +92,45 @@ async def test_old_frames_are_discarded_if_they_may_have_left_the_cache(
         machine.checkpoint(restart=True)
         await checkpoints.checkpoint(machine, may_be_evicted=may_be_evicted)
         assert (machine.wal_bytes < 50_000) == may_be_evicted
+
+
+async def test_checkpoint_in_steps_restarts_the_wal_although_writes_never_stop(tmp_path):
+    async def write_forever():
+        while True:
+            await put(driver)
+
+    async with leading(tmp_path) as (driver, machine):
+        await put(driver)
+        writing, before = asyncio.create_task(write_forever()), wal_header(machine)
+        await checkpoints.checkpoint_in_steps(machine, Writeback(machine))
+        assert writing.cancel()
+        assert wal_header(machine) != before
+        machine.check()
+
+
+async def test_used_size_of_the_wal_ignores_old_frames(tmp_path):
+    async with leading(tmp_path) as (driver, machine):
+        await put(driver)
+        machine.save()
+        assert machine.wal_used_bytes() == machine.wal_bytes - storage.WAL_HEADER_BYTES
+        machine.checkpoint(restart=True)
+        assert machine.wal_bytes > 100_000
+        assert machine.wal_used_bytes() == storage.FRAME_HEADER_BYTES + 4096
+
+
+@pytest.mark.parametrize("suffix", ["", "-wal"])
+async def test_write_error_in_a_step_keeps_the_wal(tmp_path, monkeypatch, suffix):
+    """SQLite's later sync would not report the error, and the restart would discard the only good pages."""
+    async with leading(tmp_path) as (driver, machine):
+        await put(driver)
+        machine.save()
+        before = wal_header(machine)
+        failing = db_files.beside(db_files.current_file(machine.folder), suffix).stat().st_ino
+        monkeypatch.setattr(
+            system, "_sync_file_range", lambda fd, *_: errno.EIO if os.fstat(fd).st_ino == failing else 0
+        )
+        with pytest.raises(storage.CannotApply, match="Input/output error"):
+            await checkpoints.checkpoint_in_steps(machine, Writeback(machine))
+        with pytest.raises(storage.CannotApply, match="Input/output error"):
+            machine.checkpoint(restart=True)
+        assert wal_header(machine) == before

@@ -15,6 +15,7 @@ from raftos.member.handlers.compaction import CompactionService
 from raftos.node import writeback
 from raftos.state import db_files
 from raftos.state.domains import kv
+from raftos.state.storage import CannotApply
 from tests.unit.api.harness import Api
 from tests.unit.state.feeder import Feeder
 
@@ -40,9 +41,8 @@ async def test_large_files_are_written_and_the_state_stays_locked(machine, monke
         written.add(os.fstat(descriptor).st_ino)
 
     written, state = set(), db_files.current_file(machine.folder)
-    start, wait = writeback.start_writeback, writeback.write_back
-    monkeypatch.setattr(writeback, "start_writeback", lambda fd, *at: note(fd) or start(fd, *at))
-    monkeypatch.setattr(writeback, "write_back", lambda fd, *at: note(fd) or wait(fd, *at))
+    write = system._sync_file_range
+    monkeypatch.setattr(system, "_sync_file_range", lambda fd, *at: note(fd) or write(fd, *at))
     assert await writeback.Writeback(machine).run() == writeback.BUSY_S
     paths = state, db_files.beside(state, "-wal"), state.with_name(db_files.COPY_NAME)
     assert written == {each.stat().st_ino for each in paths}
@@ -93,8 +93,18 @@ async def test_missed_page_has_a_small_state_read_once_and_it_stays_locked(machi
 
 
 async def test_write_error_in_the_copy_does_not_fail_the_job(machine, monkeypatch):
+    monkeypatch.setattr(writeback, "LARGE_WAL_BYTES", 1 << 40)
     monkeypatch.setattr(system, "_sync_file_range", lambda *_: errno.EIO)
     assert await writeback.Writeback(machine).run() == writeback.BUSY_S
+    assert not machine.sync_trouble
+
+
+async def test_write_error_in_the_wal_counts_as_a_failed_sync(machine, monkeypatch):
+    with monkeypatch.context() as failing:
+        failing.setattr(system, "_sync_file_range", lambda *_: errno.EIO)
+        await writeback.Writeback(machine).run()
+    with pytest.raises(CannotApply, match="Input/output error"):
+        machine.sync()
 
 
 def test_write_back_raises_the_kernels_error():

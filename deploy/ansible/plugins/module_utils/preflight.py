@@ -15,8 +15,11 @@ from .unit import Unit
 RESOLVE_ATTEMPTS = 3
 BUILD_BYTES = 240 << 20
 """A virtual environment with all dependencies."""
-MAX_FLOOR_BYTES = 256 << 20
-"""The fixed part of a member's reserve, as in `raftos/state/space.py`."""
+
+
+def floor_bytes(capacity_bytes: int) -> int:
+    """Return the fixed part of a member's reserve, as `raftos/state/space.py` does."""
+    return max(min(capacity_bytes // 8, 256 << 20), min(capacity_bytes // 20, 640 << 20))
 
 
 def check_addresses(addresses: dict[str, str]) -> None:
@@ -50,7 +53,7 @@ def check_room(archive_bytes: int) -> None:
             return
         disk = shutil.disk_usage(nearest_existing(data))
         free_bytes = disk.free + sum(map(_used_bytes, unused_builds()))
-        reserve_bytes = min(disk.total // 8, MAX_FLOOR_BYTES) + _snapshot_bytes(data)
+        reserve_bytes = floor_bytes(disk.total) + _snapshot_bytes(data)
     except (Failure, OSError):
         return  # A failed measurement does not show a lack of room.
     needed_bytes = BUILD_BYTES + 2 * archive_bytes  # The archive is uploaded, and then unpacked.
