@@ -49,7 +49,7 @@ async def served(
     if listener is None:
         yield
         return
-    # Imported here, because h2 and protobuf take 9 MiB.
+    # Imported here, because ngh2 and protobuf take several MiB.
     from raftos.gateways.etcd.gateway import Gateway
     from raftos.gateways.etcd.grpc.gateway import GrpcGateway
     from raftos.gateways.etcd.grpc.listener import DualConnection

@@ -5,14 +5,12 @@ from random import Random
 
 import pytest
 from h2.events import PingAckReceived
-from hpack import Decoder, Encoder
 
 from raftos.errors import NoQuorum, OutcomeUnknown
 from raftos.gateways.etcd import errors, watch
 from raftos.gateways.etcd.grpc import call, connection, short_ranges
 from raftos.gateways.etcd.grpc.batches import CallBatches
 from raftos.gateways.etcd.grpc.gateway import GrpcGateway
-from raftos.gateways.etcd.grpc.header_encoder import CachingEncoder
 from raftos.gateways.etcd.grpc.messages import MESSAGES
 from tests.unit.api.harness import TOKEN
 from tests.unit.api.restricted import restricted_token, run
@@ -365,34 +363,6 @@ def test_ping_is_answered_with_the_next_response_or_by_itself(served, monkeypatc
         assert replies.count(PingAckReceived) == 2
 
     served(scenario)
-
-
-def test_cached_header_blocks_equal_those_of_hpack():
-    random = Random(1)
-    caching = CachingEncoder()
-    plain = Encoder()
-    for _ in range(3_000):
-        if random.random() < 0.02:
-            caching.header_table_size = plain.header_table_size = random.choice([0, 100, 4_096])
-        headers = [(b"grpc-status", b"%d" % random.choice([0, 0, 0, 5]))]
-        if random.random() < 0.1:
-            headers.append((b"grpc-message", b"%d" % random.randrange(200)))
-        assert caching.encode(iter(headers)) == plain.encode(headers)
-
-
-@pytest.mark.parametrize("sizes_bytes", [(2**32 - 1,), (0, 0), (100, 4_096, 4_096), (8_192, 0, 2**20)])
-def test_header_table_stays_small_and_in_step_whatever_sizes_the_client_sets(sizes_bytes):
-    encoder = CachingEncoder()
-    decoder = Decoder()
-    status = [(b"grpc-status", b"12")]
-    for _ in range(2):
-        decoder.decode(encoder.encode(status))
-    for size_bytes in sizes_bytes:
-        encoder.header_table_size = decoder.max_allowed_table_size = size_bytes
-    for number in range(200):
-        for headers in (status, [(b"grpc-message", b"%0100d" % number)]):
-            assert decoder.decode(encoder.encode(headers), raw=True) == headers
-    assert decoder.header_table_size == encoder.header_table_size == min(sizes_bytes[-1], 4_096)
 
 
 def test_gets_of_a_large_value_take_turns_and_delay_no_small_one(served):

@@ -74,9 +74,11 @@ class Carrier(Protocol):
 
     async def serve(self, call: Call) -> None: ...
 
-    def release(self, size_bytes: int) -> None: ...
+    def note_authenticated(self) -> None: ...
 
-    def open_window(self, call: Call, size_bytes: int) -> None: ...
+    def acknowledge(self, call: Call) -> None: ...
+
+    def widen_window(self, call: Call, size_bytes: int) -> None: ...
 
     def flush_soon(self, call: Call) -> None: ...
 
@@ -121,8 +123,8 @@ class Call:
         """When the client last read some of the output, or had nothing to read."""
         self.input = bytearray()
         self._window_bytes = WINDOW_BYTES
-        self._withheld_bytes: int | None = 0
-        """Input that counts against the connection's window until the handler reads; then None."""
+        self.unacknowledged_bytes = 0
+        """The input that counts against the windows. It is acknowledged when the handler needs more."""
         self._holds_large_slot = False
         self._reservation: Ticket | None = None
         self._readable = asyncio.Event()
@@ -152,7 +154,6 @@ class Call:
 
         `reserve(size)` claims the memory for a large message, until the call ends.
         """
-        self.release_input()
         if not await self._fill(_PREFIX_BYTES):
             return None
         if self.input[0]:
@@ -192,10 +193,10 @@ class Call:
                 if self.input:
                     raise StatusError(INTERNAL, "the request ends in the middle of a message")
                 return False
-            if (possible := len(self.input) + self._window_bytes) < max(size_bytes, WINDOW_BYTES // 2):
-                more = max(size_bytes, WINDOW_BYTES) - possible
-                self._window_bytes += more
-                self.connection.open_window(self, more)
+            self.connection.acknowledge(self)
+            if size_bytes > self._window_bytes:
+                self._window_bytes = size_bytes
+                self.connection.widen_window(self, size_bytes)
             self._readable.clear()
             await self._readable.wait()
         return True
@@ -250,21 +251,17 @@ class Call:
 
     # The connection's side
 
-    def feed(self, data: bytes, flow_controlled_bytes: int) -> None:
-        self._window_bytes -= flow_controlled_bytes
+    def feed(self, data: bytes) -> None:
+        self.unacknowledged_bytes += len(data)
         self.input += data
         self._readable.set()
-        if self._withheld_bytes is None:
-            self.connection.release(flow_controlled_bytes)
-        else:
-            self._withheld_bytes += flow_controlled_bytes
 
     def half_close(self) -> None:
         self.is_half_closed = True
         self._readable.set()
 
     def take_output(self, max_bytes: int) -> bytes:
-        """Return the next frame's content, which may span many messages."""
+        """Return the next output, which may span many messages."""
         pieces = []
         while self.output and max_bytes:
             piece = self.output.popleft()
@@ -287,11 +284,6 @@ class Call:
         if self.task is not None:
             await asyncio.wait([self.task])
 
-    def release_input(self) -> None:
-        if self._withheld_bytes is not None:
-            self.connection.release(self._withheld_bytes)
-            self._withheld_bytes = None
-
     def close(self) -> None:
         """Release everything, once the stream is closed."""
         self.status = self.status or (INTERNAL, "")
@@ -299,7 +291,6 @@ class Call:
             self.task.cancel()
         if self.turn is not None:
             self.turn.release()
-        self.release_input()
         self.output.clear()
         self.output_bytes = 0
         self._written.set()

@@ -1,6 +1,6 @@
 """One HTTP/2 connection that carries gRPC calls.
 
-h2 validates frames and tracks stream states and windows. This module adds the limits that h2 leaves to its
+ngh2 validates frames and tracks stream states and windows. This module adds the limits that it leaves to its
 user, so that one client can neither exhaust the member's memory nor hold up its event loop.
 """
 
@@ -10,32 +10,28 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, Protocol
 from urllib.parse import quote
 
+import ngh2
 import structlog
-from h2 import events
-from h2.config import H2Configuration
-from h2.connection import H2Connection
-from h2.errors import ErrorCodes
-from h2.exceptions import H2Error
-from h2.settings import SettingCodes, Settings
-from hyperframe.frame import GoAwayFrame
+from ngh2 import ErrorCode, Setting
 
 from raftos.gateways.etcd.errors import UNAVAILABLE
-from raftos.gateways.etcd.grpc.call import WINDOW_BYTES, Call, Slots, StatusError, bug_status
-from raftos.gateways.etcd.grpc.header_encoder import CachingEncoder
+from raftos.gateways.etcd.grpc.authority import MAX_FRAME_BYTES, AuthorityPatch
+from raftos.gateways.etcd.grpc.call import Call, Slots, StatusError, bug_status
 from raftos.gateways.etcd.grpc.parse_queue import ParseQueue
 
 MAX_STREAMS = 1_000
 MAX_LARGE = 4
 """How many calls may have a large request or response at a time."""
 MAX_HEADER_BYTES = 16 * 1024
-MAX_UNPARSED_BYTES = 64 * 1024
-"""The limit on an incomplete frame or header block, which h2 would buffer up to 16 MiB."""
-CONNECTION_WINDOW_BYTES = 4 * 1024 * 1024
-"""Also the limit on the input of calls that are not authenticated yet."""
+ANONYMOUS_WINDOW_BYTES = 4 * 1024 * 1024
+"""The limit on a connection's unread input, until one of its calls is authenticated."""
+AUTHENTICATED_WINDOW_BYTES = 1024**3
+"""Then only the streams' windows limit it. libnghttp2 reopens a window once half of it is acknowledged, so
+this must be more than twice the input of all calls that wait, or they would block the running ones.
+"""
 
 # The burst and the rate of pings, resets and settings, besides two for each data frame that is sent.
 MAX_CONTROL_FRAMES = 2 * MAX_STREAMS
@@ -55,19 +51,18 @@ FLUSH_BYTES = 1024 * 1024
 MAX_SLICES = 96
 """Input is read ahead of the parser, so that a call's wait for it counts against the call's deadline."""
 
-# Headers are only looked up by name and never passed on, so h2's checks of their characters are not needed.
-_CONFIG = H2Configuration(
-    client_side=False,
-    validate_inbound_headers=False,
-    normalize_inbound_headers=False,
-    validate_outbound_headers=False,
-    normalize_outbound_headers=False,
+_CONFIG = ngh2.Configuration(
+    auto_window_update=False,
+    max_inbound_header_list_size=MAX_HEADER_BYTES,
+    max_continuations=1,
+    stream_reset_rate_limit=(2**32, 2**32),  # They count as control frames, whose limit follows the output.
 )
+_SETTINGS = {Setting.MAX_CONCURRENT_STREAMS: MAX_STREAMS, Setting.MAX_HEADER_LIST_SIZE: MAX_HEADER_BYTES}
 _PING_FRAME_BYTES = 17
 _RESPONSE = ((b":status", b"200"), (b"content-type", b"application/grpc"))
 _CONTROL = frozenset({
-    events.PingReceived, events.PingAckReceived, events.StreamReset, events.RemoteSettingsChanged,
-    events.SettingsAcknowledged, events.PriorityUpdated, events.UnknownFrameReceived,
+    ngh2.PingReceived, ngh2.PingAcknowledged, ngh2.StreamReset, ngh2.SettingsReceived,
+    ngh2.SettingsAcknowledged, ngh2.PriorityUpdateReceived,
 })  # fmt: skip
 
 _log = structlog.get_logger(__name__)
@@ -86,24 +81,6 @@ class Application(Protocol):
         """Called once a second for each running call, which it may end."""
 
 
-class _Server(H2Connection):
-    MAX_CLOSED_STREAMS = 2 * MAX_STREAMS
-    _next_scan = 0
-    ended_streams = 0
-    """How many of `streams` have ended, which h2 removes only when it counts them."""
-
-    @property
-    def open_inbound_streams(self) -> int:
-        """An upper bound, exact near the limit. h2 would scan all streams for each new one."""
-        count = len(self.streams) - self.ended_streams
-        if count < MAX_STREAMS and len(self.streams) < self._next_scan:
-            return count
-        count = super().open_inbound_streams
-        self._next_scan = 2 * count
-        self.ended_streams = 0
-        return count
-
-
 class Http2Connection:
     def __init__(
         self,
@@ -113,8 +90,6 @@ class Http2Connection:
         should_dismiss: Callable[[], bool],
     ) -> None:
         self._should_dismiss = should_dismiss
-        self._last_stream_id: int | None = None
-        """Once a graceful GOAWAY was sent, the last stream that is served."""
         self.remote = remote
         self.certificate: dict[str, Any] | None = transport.get_extra_info("peercert")
         """The client's verified certificate."""
@@ -140,19 +115,16 @@ class Http2Connection:
         self._slice_arrived_s = 0.0
         self._output = bytearray()
         self._ping_timer: asyncio.TimerHandle | None = None
-        self._unparsed_bytes = self._released_bytes = self._control_frames = 0
+        self._control_frames = 0
+        self._to_reset: list[int] = []
+        """The streams that got their status while the client was still sending."""
         self._is_flushing = self._is_writing_paused = self._is_reading_paused = False
         self._is_stopping = self._is_closed = self._has_pinged = False
-        self._h2 = _Server(_CONFIG)
-        self._h2.encoder = CachingEncoder()
-        limits = {
-            SettingCodes.MAX_CONCURRENT_STREAMS: MAX_STREAMS,
-            SettingCodes.MAX_HEADER_LIST_SIZE: MAX_HEADER_BYTES,
-        }
-        self._h2.local_settings = Settings(client=False, initial_values=limits)
-        self._h2.decoder.max_header_list_size = MAX_HEADER_BYTES
-        self._h2.initiate_connection()
-        self._h2.increment_flow_control_window(CONNECTION_WINDOW_BYTES - WINDOW_BYTES)
+        self._has_sent_goaway = self._is_authenticated = False
+        self._patch = AuthorityPatch(MAX_HEADER_BYTES)
+        self._h2 = ngh2.Connection(ngh2.Role.SERVER, _CONFIG)
+        self._h2.initiate_connection(_SETTINGS)
+        self._h2.set_local_window_size(ANONYMOUS_WINDOW_BYTES)
         self.flush_soon()
 
     # Input
@@ -186,21 +158,21 @@ class Http2Connection:
         return bool(self._input) and not self._is_writing_paused
 
     def _parse_slice(self, data: bytes) -> None:
-        self._output += self._h2.data_to_send()
         try:
-            received = self._h2.receive_data(data)
-        except (H2Error, ValueError):  # The latter for text that is not a number, or not UTF-8.
-            self._close(ErrorCodes.PROTOCOL_ERROR)
+            self._h2.receive_data(data if self._patch.is_done else self._patch.feed(data))
+        except ngh2.ProtocolError:
+            self._disconnect()
             return
         self._output += (reply := self._h2.data_to_send())
-        # Input that has no effect is part of an incomplete frame or header block.
-        self._unparsed_bytes = 0 if received or reply else self._unparsed_bytes + len(data)
+        received = self._h2.events()
         kinds = list(map(type, received))
         self._control_frames += sum(map(_CONTROL.__contains__, kinds))
-        if self._unparsed_bytes > MAX_UNPARSED_BYTES or self._control_frames > MAX_CONTROL_FRAMES:
-            self._close(ErrorCodes.ENHANCE_YOUR_CALM)
-        elif events.ConnectionTerminated in kinds:
-            self._close(ErrorCodes.NO_ERROR)
+        if ngh2.ConnectionClosed in kinds:
+            self._disconnect()
+        elif self._control_frames > MAX_CONTROL_FRAMES:
+            self._close(ErrorCode.ENHANCE_YOUR_CALM)
+        elif ngh2.GoAwayReceived in kinds:
+            self._close(ErrorCode.NO_ERROR)
         else:
             for event in received:
                 self._handle(event)
@@ -208,39 +180,41 @@ class Http2Connection:
                 if not call.is_started and call.status is None:
                     self._application.offer(call)
             self._to_offer.clear()
-            if len(reply) == _PING_FRAME_BYTES and events.PingReceived in kinds:
+            if len(reply) == _PING_FRAME_BYTES and ngh2.PingReceived in kinds and not self._h2.want_write:
                 self._flush_later()
-            elif self._output:
+            elif self._output or self._h2.want_write:
                 self.flush_soon()
 
-    def _handle(self, event: events.Event) -> None:
-        if isinstance(event, events.RequestReceived):
-            self._start_call(event.stream_id, dict(event.headers))
-        elif isinstance(event, events.DataReceived):
+    def _handle(self, event: ngh2.Event) -> None:
+        if isinstance(event, ngh2.RequestReceived):
+            self._start_call(event)
+        elif isinstance(event, ngh2.DataReceived):
             if call := self._calls.get(event.stream_id):
                 call.queued_s = time.monotonic() - self._slice_arrived_s
-                call.feed(event.data, event.flow_controlled_length)
+                call.feed(event.data)
+                if event.end_stream:
+                    call.half_close()
                 self._to_offer[call] = None
             else:
-                self.release(event.flow_controlled_length)
-        elif isinstance(event, events.StreamEnded) and (call := self._calls.get(event.stream_id)):
+                self._h2.acknowledge_received_data(len(event.data), event.stream_id)
+        elif isinstance(event, ngh2.TrailersReceived) and (call := self._calls.get(event.stream_id)):
             call.half_close()
             self._to_offer[call] = None
-        elif isinstance(event, events.StreamReset) and (call := self._calls.get(event.stream_id)):
+        elif isinstance(event, ngh2.StreamClosed) and (call := self._calls.get(event.stream_id)):
             self._drop(call)
 
-    def _start_call(self, stream_id: int, headers: dict[bytes, bytes]) -> None:
+    def _start_call(self, request: ngh2.RequestReceived) -> None:
+        headers = dict(request.headers)
         is_grpc = headers.get(b"content-type", b"").startswith(b"application/grpc")
         if is_grpc and not self._is_stopping:
-            call = self._calls[stream_id] = Call(self, stream_id, headers, self._slice_arrived_s)
+            call = Call(self, request.stream_id, headers, self._slice_arrived_s)
+            if request.end_stream:
+                call.half_close()
+            self._calls[request.stream_id] = call
             self._to_offer[call] = None
-            return
-        self.flush_soon()
-        with suppress(H2Error):  # The client has reset the stream already.
-            # A gRPC client retries a refused call at another member.
-            self._h2.reset_stream(
-                stream_id, ErrorCodes.REFUSED_STREAM if is_grpc else ErrorCodes.HTTP_1_1_REQUIRED
-            )
+        else:  # A gRPC client retries a refused call at another member.
+            code = ErrorCode.REFUSED_STREAM if is_grpc else ErrorCode.HTTP_1_1_REQUIRED
+            self._h2.reset_stream(request.stream_id, code)
 
     async def serve(self, call: Call) -> None:
         """Serve a call by itself, and end it."""
@@ -254,16 +228,23 @@ class Http2Connection:
         else:
             call.end(0)
 
-    def release(self, size_bytes: int) -> None:
-        """Let the client send this much more on the connection."""
-        self._released_bytes += size_bytes
-        if self._released_bytes > CONNECTION_WINDOW_BYTES // 8 and not self._is_closed:
-            self._h2.increment_flow_control_window(self._released_bytes)
-            self._released_bytes = 0
+    def note_authenticated(self) -> None:
+        """Lift the limit on the input of a client without credentials."""
+        if not (self._is_authenticated or self._is_closed):
+            self._is_authenticated = True
+            self._h2.set_local_window_size(AUTHENTICATED_WINDOW_BYTES)
             self.flush_soon()
 
-    def open_window(self, call: Call, size_bytes: int) -> None:
-        self._h2.increment_flow_control_window(size_bytes, call.stream_id)
+    def acknowledge(self, call: Call) -> None:
+        """Let the client replace the input that a call has received so far."""
+        if call.unacknowledged_bytes and not self._is_closed:
+            self._h2.acknowledge_received_data(call.unacknowledged_bytes, call.stream_id)
+            call.unacknowledged_bytes = 0
+            if self._h2.want_write and call.status is None:  # A call that has ended is flushed anyway.
+                self.flush_soon()
+
+    def widen_window(self, call: Call, size_bytes: int) -> None:
+        self._h2.set_local_window_size(size_bytes, stream_id=call.stream_id)
         self.flush_soon()
 
     # Output
@@ -289,57 +270,78 @@ class Http2Connection:
         self._is_flushing = False
         if self._is_closed or self._transport.is_closing():
             return
-        left_bytes = FLUSH_BYTES
+        left_bytes = min(FLUSH_BYTES, self._h2.remote_window_size)
         for call in () if self._is_writing_paused else list(self._unsent):
-            left_bytes -= self._write(call, left_bytes)
-            if left_bytes <= 0:
-                self.flush_soon()
-                break
-        if output := self._output + self._h2.data_to_send():
-            self._output.clear()
+            if left_bytes > 0 or not call.output:
+                left_bytes -= self._write(call, left_bytes)
+        is_open = self._serialize()
+        if is_open and self._to_reset:  # Only now, because a reset would overtake the response.
+            for stream_id in self._to_reset:
+                self._h2.reset_stream(stream_id, ErrorCode.NO_ERROR)
+            self._to_reset.clear()
+            is_open = self._serialize()
+        if not is_open:
+            return
+        if self._output:
+            output, self._output = self._output, bytearray()
             self._transport.write(output)
+        if self._h2.want_write or (self._unsent and left_bytes <= 0 < self._h2.remote_window_size):
+            self.flush_soon()
+
+    def _serialize(self) -> bool:
+        """Move ngh2's frames to the output, and return whether the connection is still open."""
+        self._output += self._h2.data_to_send()
+        closed = self._h2.events()
+        if ngh2.ConnectionClosed in map(type, closed):
+            self._disconnect()
+            return False
+        for event in closed:
+            self._handle(event)
+        return True
 
     def _write(self, call: Call, max_bytes: int) -> int:
         """Send what the windows allow, and the status after the last message. Return the bytes sent."""
-        h2 = self._h2
-        stream_id = call.stream_id
-        sent_bytes = 0
         del self._unsent[call]
-        if call.output and not call.has_sent_headers:
-            call.has_sent_headers = True
-            h2.send_headers(stream_id, _RESPONSE)
-        while call.output:
-            size = min(
-                h2.local_flow_control_window(stream_id), h2.max_outbound_frame_size, max_bytes - sent_bytes
-            )
-            if size <= 0:
-                self._unsent[call] = None  # Behind the others, so that they take turns.
-                return sent_bytes
-            piece = call.take_output(size)
-            h2.send_data(stream_id, piece)
-            sent_bytes += len(piece)
-            self._control_frames = max(0, self._control_frames - 2)
-        if call.status is not None:
-            code, message = call.status
-            if (code == UNAVAILABLE or call.is_unavailable) and self._should_dismiss():
-                self._send_goaway()  # Before the status, so that the client's retry takes a new connection.
-            trailers = [*(() if call.has_sent_headers else _RESPONSE), (b"grpc-status", b"%d" % code)]
-            if message:
-                trailers.append((b"grpc-message", quote(message[:1_000], " :;,()").encode()))
-            h2.send_headers(stream_id, trailers, end_stream=True)
-            if not call.is_half_closed:
-                h2.reset_stream(stream_id)
-            h2.ended_streams += 1
-            self._drop(call)
+        sent_bytes = self._write_messages(call, max_bytes) if call.output else 0
+        if call.output:
+            self._unsent[call] = None  # Behind the others, so that they take turns.
+        elif call.status is not None:
+            self._write_status(call, *call.status)
         return sent_bytes
 
+    def _write_messages(self, call: Call, max_bytes: int) -> int:
+        if not call.has_sent_headers:
+            call.has_sent_headers = True
+            self._h2.send_response(call.stream_id, _RESPONSE)
+        size_bytes = min(self._h2.stream_remote_window_size(call.stream_id), max_bytes)
+        if size_bytes <= 0:
+            return 0
+        piece = call.take_output(size_bytes)
+        self._h2.send_data(call.stream_id, piece)
+        frames = 1 + len(piece) // MAX_FRAME_BYTES
+        self._control_frames = max(0, self._control_frames - 2 * frames)
+        return len(piece)
+
+    def _write_status(self, call: Call, code: int, message: str) -> None:
+        if (code == UNAVAILABLE or call.is_unavailable) and self._should_dismiss():
+            self._send_goaway()  # Before the status, so that the client's retry takes a new connection.
+        trailers = [(b"grpc-status", b"%d" % code)]
+        if message:
+            trailers.append((b"grpc-message", quote(message[:1_000], " :;,()").strip().encode()))
+        if call.has_sent_headers:
+            self._h2.send_trailers(call.stream_id, trailers)
+        else:
+            self._h2.send_response(call.stream_id, [*_RESPONSE, *trailers], end_stream=True)
+        if not call.is_half_closed:
+            self._to_reset.append(call.stream_id)
+        self._drop(call)
+
     def _send_goaway(self) -> None:
-        """Accept no further calls, and let the others finish. h2's own GOAWAY would end them."""
+        """Accept no further calls, and let the others finish."""
         if not self._is_stopping:
             self._is_stopping = True
-            self._last_stream_id = self._h2.highest_inbound_stream_id
-            self._output += self._h2.data_to_send()
-            self._output += GoAwayFrame(last_stream_id=self._last_stream_id).serialize()
+            self._has_sent_goaway = True
+            self._h2.send_goaway()
 
     def pause_writing(self) -> None:
         self._is_writing_paused = True
@@ -363,15 +365,15 @@ class Http2Connection:
         self._control_frames = max(0, self._control_frames - CONTROL_FRAMES_PER_S)
         if now_s - self.input_s > SILENT_S:
             self._transport.abort()
-        elif self._last_stream_id is not None and not self._calls:
-            self._close(ErrorCodes.NO_ERROR)
+        elif self._has_sent_goaway and not self._calls:
+            self._close(ErrorCode.NO_ERROR)
         elif now_s - self.input_s > PING_AFTER_S and not self._has_pinged and not self._is_closed:
             self._has_pinged = True
             self._h2.ping(bytes(8))
             self.flush_soon()
         for call in list(self._calls.values()):
             if call.output and now_s - call.progress_s > STALLED_S:
-                self._h2.reset_stream(call.stream_id, ErrorCodes.CANCEL)
+                self._h2.reset_stream(call.stream_id, ErrorCode.CANCEL)
                 self._drop(call)
                 self.flush_soon()
             elif not call.is_started:  # Its own task limits the wait for its message.
@@ -390,14 +392,19 @@ class Http2Connection:
         for call in list(self._calls.values()):
             await call.finished()
         self._flush()
-        self._close(ErrorCodes.NO_ERROR)
+        self._close(ErrorCode.NO_ERROR)
 
-    def _close(self, code: ErrorCodes) -> None:
+    def _close(self, code: ErrorCode) -> None:
+        """Send a GOAWAY with this code, and disconnect."""
         if not self._is_closed:
-            self._h2.close_connection(code, last_stream_id=self._last_stream_id)
-            self._transport.write(self._output + self._h2.data_to_send())
-            self._transport.close()
-            self.connection_lost()
+            self._h2.terminate_connection(code)
+            self._output += self._h2.data_to_send()
+            self._disconnect()
+
+    def _disconnect(self) -> None:
+        self._transport.write(bytes(self._output))
+        self._transport.close()
+        self.connection_lost()
 
     def connection_lost(self) -> None:
         self._is_closed = True
@@ -409,4 +416,5 @@ class Http2Connection:
     def _drop(self, call: Call) -> None:
         del self._calls[call.stream_id]
         self._unsent.pop(call, None)
+        self.acknowledge(call)
         call.close()

@@ -134,6 +134,7 @@ class GrpcGateway:
                 await self._serve_unary(call, self.methods[name], who, MAX_LOGIN_BYTES)
                 return
             who = await self.identify(call)
+            call.connection.note_authenticated()
             call.connection.valid_token = call.token if who.grants.rate is None else None
             self._member.rate_limiter.admit(who)
             if name in self._streams:

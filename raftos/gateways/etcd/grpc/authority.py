@@ -1,0 +1,61 @@
+"""Replaces the invalid `:authority` of old etcd clients, whose calls libnghttp2 would reset.
+
+etcd 3.4's clients send `http://HOST` with maintenance calls, and 3.5.0's send `#initially=[HOST]`. Only a
+connection's first request spells the value out; later ones refer to it in the header table. The replacement
+has the same length, so both sides keep evicting the same entries of that table.
+"""
+
+from __future__ import annotations
+
+from hpack import Decoder, Encoder, HPACKError
+
+PREFACE_BYTES = 24
+FRAME_HEADER_BYTES = 9
+"""A length of three bytes, the type, the flags and a stream id."""
+MAX_FRAME_BYTES = 16_384
+"""HTTP/2's default, which the gateway does not raise."""
+_HEADERS = 1
+_AUTHORITY = b":authority"
+
+
+class AuthorityPatch:
+    """Filters a connection's input up to its first HEADERS frame, which it holds back until it is whole."""
+
+    def __init__(self, max_header_bytes: int) -> None:
+        self._max_header_bytes = max_header_bytes
+        self._held = b""
+        self._skipped_bytes = PREFACE_BYTES
+        """How much more precedes the next frame."""
+        self.is_done = False
+
+    def feed(self, data: bytes) -> bytes:
+        """Return the input that can be parsed now."""
+        data = self._held + data
+        at = self._skipped_bytes
+        while at + FRAME_HEADER_BYTES <= len(data):
+            size_bytes = int.from_bytes(data[at : at + 3])
+            end = at + FRAME_HEADER_BYTES + size_bytes
+            if data[at + 3] != _HEADERS or size_bytes > MAX_FRAME_BYTES:
+                at = end
+            elif end > len(data):
+                break
+            else:
+                self.is_done = True
+                block = self._patched(data[at + FRAME_HEADER_BYTES : end])
+                head = len(block).to_bytes(3) + data[at + 3 : at + FRAME_HEADER_BYTES]
+                return data[:at] + head + block + data[end:]
+        self._held = data[at:]
+        self._skipped_bytes = max(0, at - len(data))
+        return data[:at]
+
+    def _patched(self, block: bytes) -> bytes:
+        try:
+            authority = dict(Decoder(self._max_header_bytes).decode(block, raw=True)).get(_AUTHORITY, b"")
+        except HPACKError:  # The parser reports it, unless the block only continues in another frame.
+            return block
+        if b"/" not in authority and b"#" not in authority:
+            return block
+        replacement = Encoder().encode([(_AUTHORITY, b"x" * len(authority))])
+        for huffman in (True, False):  # Go chooses the shorter form.
+            block = block.replace(Encoder().encode([(_AUTHORITY, authority)], huffman), replacement, 1)
+        return block
