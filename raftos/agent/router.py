@@ -31,6 +31,7 @@ from raftos.errors import (
     NotReady,
     RaftosError,
     Unavailable,
+    Unreachable,
 )
 from raftos.rpc import machines as verbs
 from raftos.rpc import sessions as streams
@@ -155,6 +156,8 @@ class NodeRouter:
             )
         try:
             return await core.ask(verb, request)
+        except Unreachable as error:  # Its text is about a whole cluster.
+            raise Unavailable(f"{agent.name} is not responding at {agent.endpoint}") from error
         except Unavailable as error:
             raise Unavailable(f"{agent.name} is not responding ({error.message})") from error
 

@@ -122,6 +122,16 @@ StoredTable = dict[str, StoredFile]
 """Stored inputs, by their relative paths in the task."""
 
 
+class NamedInputs(TypedDict):
+    """A job's stored inputs as its submitter has named them, from which a copy finds today's versions."""
+
+    paths: list[str]
+    each_file: str | None
+    exclude: list[str]
+    template: list[str]
+    uses_position: bool
+
+
 class StoredInputs(TypedDict):
     shared: str
     """The hash of the StoredTable of every task; empty if there is none."""
@@ -131,6 +141,7 @@ class StoredInputs(TypedDict):
     """The Merkle roots of those files. INPUTS_VARIABLE is the root above them."""
     package: str
     """The hash of the manifest without this entry, after which its Order is named."""
+    named: NotRequired[NamedInputs]
 
 
 class Modes(TypedDict):

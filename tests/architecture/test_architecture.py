@@ -45,7 +45,7 @@ DOMAIN_FILES = (
     "instance", "settings",
     "list_types", "attribute_types", "bucket_types", "chunk_types",
     "default_types", "event_types", "output_types", "reference_types", "restore_types",
-    "origin_types", "pipeline_types", "origins",
+    "origin_types", "pipeline_types", "result_types", "origins",
     "bundle_types", "copy_types", "multipart_types", "grants", "limit_types", "policy_types", "purge_types",
     "types",
     "disks", "removal", "user_types", "rotation_types", "team_types", "memberships",
@@ -65,6 +65,7 @@ DOMAIN_FILES = (
     "batch_writer", "apply_bundles", "apply_copies", "apply_placement", "current",
     "texts", "matching", "indexing", "queries", "unread",
     "lost", "assign_new", "walk", "tree_copy", "summaries", "buckets", "origin_queries", "pipeline_queries",
+    "result_queries",
     "domain",
 )  # fmt: skip
 

@@ -19,7 +19,7 @@ from raftos.client.options.spec import build_spec
 from raftos.client.secrets import AsyncSecrets
 from raftos.state.domains.tasks.job_commands import program_in
 from raftos.state.domains.tasks.job_types import Recipe
-from raftos.state.domains.tasks.pipeline_types import digest_of
+from raftos.state.domains.tasks.pipeline_types import digest_of, input_digest
 from raftos.state.domains.tasks.spec import Spec
 
 _PROJECT_MARKERS = (".git", "pyproject.toml")
@@ -39,20 +39,24 @@ def packaged_recipe(package: Package, arguments: Mapping[str, Any]) -> Recipe:
     project["files"] = {name: each for name, each in package.project_files.items() if name != script_path}
     environment = manifest["environment"]
     own_libraries = environment if package.script_lists_libraries else {}
-    spec = _spec_of(arguments)
     return Recipe(
         script=digest_of(script, own_libraries),
         libraries=digest_of(project, {} if own_libraries else environment, manifest.get("selection")),
-        settings=digest_of(
-            program_in(spec.argv),
-            shared,
-            manifest.get("directory"),
-            spec.image,
-            spec.cwd,
-            spec.access,
-            spec.secrets,
-            spec.secret_files,
-        ),
+        settings=settings_digest(_spec_of(arguments), shared, manifest.get("directory")),
+    )
+
+
+def settings_digest(spec: Spec, shared: Mapping[str, object], directory: str | None) -> str:
+    """Return a recipe's `settings`. `shared` has the local inputs of all tasks, without the script."""
+    return digest_of(
+        program_in(spec.argv),
+        shared,
+        directory,
+        spec.image,
+        spec.cwd,
+        spec.access,
+        spec.secrets,
+        spec.secret_files,
     )
 
 
@@ -93,6 +97,5 @@ def input_digests(
     digests = []
     for at, item in enumerate(items):
         position = (at, len(items)) if uses_position else None
-        own = (local.get(item), versions_in(found.own.get(item, {})), position)
-        digests.append(digest_of(*own) if any(own) else "")
+        digests.append(input_digest(local.get(item), versions_in(found.own.get(item, {})), position))
     return digests

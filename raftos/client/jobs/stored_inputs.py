@@ -137,6 +137,13 @@ def fix_versions(request: StoredRequest, arguments: Mapping[str, Any], found: Fo
         arguments = {**arguments, "items": [*found.items]}
     contents: dict[str, bytes] = {}
     inputs = _encode(found.shared, found.own, request.manifest, contents)
+    inputs["named"] = layout.NamedInputs(
+        paths=[*request.paths],
+        each_file=request.each_file,
+        exclude=[*request.exclude],
+        template=[*request.template],
+        uses_position=request.uses_position,
+    )
     manifest = {**request.manifest, "stored": inputs}
     root = proofs.Tree(map(bytes.fromhex, inputs["roots"])).root.hex()
     fixed = with_manifest(arguments, add_content(contents, manifest), {layout.INPUTS_VARIABLE: root})

@@ -25,6 +25,7 @@ from raftos.consensus.memory import MemoryCluster, MemoryConsensus
 from raftos.files.manager import Files
 from raftos.gateways.s3.gateway import Gateway
 from raftos.member.member import Member
+from raftos.node.job_copies import JobCopies
 from raftos.node.local_agent import LocalAgent
 from raftos.security.keys import administrator
 from raftos.security.throttle import AuthThrottle
@@ -154,7 +155,7 @@ class Api:
         self.app = App(
             self.member,
             Gate(host),
-            own.served,
+            (*own.served, *JobCopies(self.member).served),
             refusals=refusals,
             files=self.files,
             foreign=Gateway(self.member, self.files, refusals),

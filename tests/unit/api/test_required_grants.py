@@ -40,6 +40,7 @@ from raftos.state.domains.access import USER_ROLES, CreateTeam, ListTeams, Origi
 from raftos.state.domains.access.grants import KINDS, Grants, compile_grants
 from raftos.state.domains.tasks import Spec, Submit
 from raftos.state.domains.tasks import pipeline_types as pipelines
+from raftos.state.domains.tasks.result_types import ListResults
 from raftos.state.domains.tasks.summaries import Summarize
 from tests.unit.api.policy_checks import send, sent
 from tests.unit.api.restricted import restricted_token, run
@@ -268,6 +269,8 @@ def test_pipelines_need_their_owner_and_their_folder(db):
     ):
         assert_needs(db, request, "", "tasks files:/top/a")
         assert not passes(send, db, user(write="tasks files:/top/a", name="bob"), request)
+    assert_needs(db, ListResults(own), "files:/top/a", "")
+    assert not passes(send, db, user(write="tasks files:/top/a", name="bob"), ListResults(own))
     assert_needs(db, pipelines.FindWriters("/top/a", ("file",)), "files:/top/a", "")
     assert_needs(db, files.FindOrigins("/top/a/file", (1,)), "files:/top/a/file", "")
     assert passes(send, db, user(), pipelines.CompareVariables(ANNS_TASK))
@@ -276,7 +279,7 @@ def test_pipelines_need_their_owner_and_their_folder(db):
 
 def test_tasks_sessions_and_volumes_need_their_owner(db):
     reads = "tasks.show tasks.definition tasks.logs tasks.cancel sessions.show sessions.read"
-    writes = "tasks.extend tasks.retry sessions.extend sessions.connect sessions.write"
+    writes = "tasks.extend tasks.retry sessions.extend sessions.connect sessions.write jobs.prepare_copy"
     for name in f"{reads} sessions.disconnect {writes}".split():
         assert_needs(db, tasks.Show(ANNS_TASK), "", "tasks" if name in writes.split() else "", name)
         for other in ("bob", "new"):

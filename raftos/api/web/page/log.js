@@ -53,6 +53,21 @@ class LineFilter {
   }
 }
 
+/** Returns the runs of the last `count` lines, and whether there are earlier ones. */
+function lastLines(runs, count) {
+  // A final line break starts no further line.
+  let breaksLeft = runs.at(-1)?.text.endsWith("\n") ? count + 1 : count;
+  for (let at = runs.length - 1; at >= 0; at -= 1) {
+    const lines = runs[at].text.split("\n");
+    if (lines.length > breaksLeft) {
+      const first = { ...runs[at], text: lines.slice(-breaksLeft).join("\n") };
+      return { runs: [first, ...runs.slice(at + 1)], isPartial: true };
+    }
+    breaksLeft -= lines.length - 1;
+  }
+  return { runs };
+}
+
 /** Follows one attempt. Each page continues at a position, so a failover neither skips nor repeats output. */
 function useOutput({ id, attempt, stream, range, search }) {
   const [output, setOutput] = useState({ runs: [] });
@@ -66,6 +81,9 @@ function useOutput({ id, attempt, stream, range, search }) {
       const isWanted = (piece) =>
         piece.stream === "gap" || (piece.time_ms >= sinceMs && (!stream || piece.stream === stream));
       let position = range || search || stream ? { after: 0 } : { tail: TAIL };
+      // A member's tail counts the lines of both streams, so the viewer cuts a filtered one itself.
+      const isCut = stream && !range && !search;
+      const shownRuns = () => (isCut ? lastLines(terminal.runs(), TAIL) : { runs: terminal.runs() });
       while (!isClosed) {
         try {
           const page = await command("tasks/logs", { id, attempt, wait_ms: WAIT_MS, ...position });
@@ -77,7 +95,7 @@ function useOutput({ id, attempt, stream, range, search }) {
           position = { after: page.next };
           for (const piece of page.pieces.filter(isWanted)) sink.write(piece.stream, bytesOf(piece));
           if (page.ended) sink.finish?.();
-          const runs = page.pieces.length || page.ended ? { runs: terminal.runs() } : {};
+          const runs = page.pieces.length || page.ended ? shownRuns() : {};
           update({
             ...runs,
             problem: null,
@@ -115,7 +133,7 @@ async function download({ id, attempt, stream }) {
   saveFile(new Blob(parts), `task-${id}-attempt-${attempt}.log`);
 }
 
-export function Log({ task: { id, attempt: latest, attempts } }) {
+export function Log({ task: { id, state, attempt: latest, attempts } }) {
   const [chosen, setChosen] = useState("");
   const [stream, setStream] = useState("");
   const [range, setRange] = useState("");
@@ -144,6 +162,7 @@ export function Log({ task: { id, attempt: latest, attempts } }) {
     ["", `Attempt ${latest}`],
     ...earlier.map((each) => [`${each.attempt}`, `Attempt ${each.attempt}`]),
   ];
+  const notStarted = ["failed", "cancelled"].includes(state) ? "It never started" : "Not started yet";
   const nothing = search ? "No line matches" : hasEnded ? "No output" : "No output yet";
   return html`
     ${
@@ -160,7 +179,7 @@ export function Log({ task: { id, attempt: latest, attempts } }) {
     ${isPartial && html`<p class="hint">Earlier lines are not shown. Search and Download cover all output.</p>`}
     <pre class="log grow" role="log" aria-label="Output" tabindex="0" ref=${box} onScroll=${onScroll}>${runs.map(
       (run) => html`<span class=${run.stream} style=${run.style}>${run.text}</span>`,
-    )}${!runs.length && html`<span class="gap">${!latest ? "Not started yet" : isLoaded ? nothing : "Loading …"}</span>`}</pre>
+    )}${!runs.length && html`<span class="gap">${!latest ? notStarted : isLoaded ? nothing : "Loading …"}</span>`}</pre>
     ${(problem || failure) && html`<p class="problem">${problem || failure}</p>`}`;
 }
 

@@ -8,8 +8,8 @@ from collections.abc import Collection
 import msgspec
 
 from raftos.state.domains.files.history import owner_of
-from raftos.state.domains.files.origin_types import FindOrigins, Origins, ResultOrigin
-from raftos.state.domains.files.origins import Made, OriginReader, input_of
+from raftos.state.domains.files.origin_types import FindOrigins, Origins, ResultOrigin, input_of
+from raftos.state.domains.files.origins import Made, OriginReader
 from raftos.state.domains.files.past import Readable, may_read
 from raftos.state.domains.files.queries import file_at, in_one_transaction
 from raftos.state.domains.files.retention import find_version

@@ -17,6 +17,11 @@ MAX_ORIGINS = 100
 RunKind = Literal["job", "trigger", "flow"]
 
 
+def input_of(item: str) -> str:
+    """Return the stored path of an item of `each_file`."""
+    return "/" + item.removeprefix("./")
+
+
 class ResultOrigin(msgspec.Struct, frozen=True, kw_only=True):
     """The run that has stored a result. It never has the value of a variable.
 

@@ -100,11 +100,6 @@ class OriginReader:
         return Made(self._runs[run], _decode_origin(blob))
 
 
-def input_of(item: str) -> str:
-    """Return the stored path of an item of `each_file`."""
-    return "/" + item.removeprefix("./")
-
-
 def add(db: sqlite3.Connection, file: int, content: int, run: int, made: Made, context: Context) -> None:
     """Record the origin of a file that the submission `run` has just copied out of a task's own folder."""
     [(references,)] = db.execute("SELECT refs FROM file_contents WHERE id = ?", (content,))

@@ -59,6 +59,8 @@ from raftos.state.domains.tasks.pipeline_types import (
 from raftos.state.domains.tasks.preemption import Preempt, apply_preempt
 from raftos.state.domains.tasks.queries import due, list_tasks, show
 from raftos.state.domains.tasks.references import check_references
+from raftos.state.domains.tasks.result_queries import list_results
+from raftos.state.domains.tasks.result_types import RESULT_ANSWERS, ListResults
 from raftos.state.domains.tasks.retry import apply_retry
 from raftos.state.domains.tasks.spec import FAILED, MAX_KEPT, NUMBER_BITS, NUMBER_MASK, RUNNING, SUCCEEDED
 from raftos.state.domains.tasks.summaries import (
@@ -268,6 +270,7 @@ DOMAIN = Domain(
         CheckReferences: check_references,
         ListRecords: list_records,
         ListUnrecorded: list_unrecorded,
+        ListResults: list_results,
         FindWriters: find_writers,
         CompareVariables: compare_variables,
     },
@@ -275,6 +278,7 @@ DOMAIN = Domain(
         **ANSWERS,
         **SUMMARY_ANSWERS,
         **PIPELINE_ANSWERS,
+        **RESULT_ANSWERS,
         **dict.fromkeys((CancelRevoked, RestartGroup, AssignNew, Preempt, Evict, Archive), Done),
         **dict.fromkeys((Notify, PostNotice, ExpireRecords), Done),
     },

@@ -13,7 +13,8 @@ from raftos.state.command import MAX_ROWS
 from raftos.state.domains.access import principals
 from raftos.state.domains.files.apply import decode_headers
 from raftos.state.domains.files.multipart_types import Walk
-from raftos.state.domains.files.origins import Made, OriginReader, input_of
+from raftos.state.domains.files.origin_types import input_of
+from raftos.state.domains.files.origins import Made, OriginReader
 from raftos.state.domains.files.queries import in_one_transaction
 from raftos.state.domains.files.tree import ROOT, find
 from raftos.state.domains.files.walk import walk
@@ -70,9 +71,7 @@ def list_records(db: sqlite3.Connection, query: ListRecords) -> ItemRecords:
             if checked_rows >= ROWS_PER_PAGE:
                 return ItemRecords(items, more=True, files=files, recorded_files=recorded_files)
             record = rows.decode_record(blob)
-            outputs, count = _outputs_of(db, origins, pipeline, item, record)
-            if outputs == "edited" and _has_input_for_output(db, query.pipeline.path, item, record):
-                outputs = "lost"
+            outputs, count = output_state(db, origins, pipeline, query.pipeline.path, item, record)
             items.append(_compared(item, record, outputs, query.recipe))
             checked_rows += 1 + len(record.outputs)
             recorded_files += count
@@ -104,8 +103,8 @@ def _change_of(recipe: ItemRecipe | None, today: SharedRecipe) -> Change:
     return "script" if recipe.script != today.script else ""
 
 
-def _outputs_of(
-    db: sqlite3.Connection, origins: OriginReader, pipeline: PipelineRow, item: str, record: Record
+def output_state(
+    db: sqlite3.Connection, origins: OriginReader, pipeline: PipelineRow, path: str, item: str, record: Record
 ) -> tuple[Outputs, int]:
     """Return what has become of an item's outputs, and how many of them the folder has unchanged."""
     found: set[Outputs] = set()
@@ -119,7 +118,10 @@ def _outputs_of(
         elif not is_unchanged:
             found.add(_replacement(origins, newest, item, record))
     by_severity: tuple[Outputs, ...] = ("lost", "leftover", "edited")
-    return next((each for each in by_severity if each in found), "whole"), count
+    state: Outputs = next((each for each in by_severity if each in found), "whole")
+    if state == "edited" and _has_input_for_output(db, path, item, record):
+        return "lost", count
+    return state, count
 
 
 def _has_input_for_output(db: sqlite3.Connection, folder: str, item: str, record: Record) -> bool:

@@ -14,7 +14,7 @@ import msgspec
 from raftos.levels import RESULTS_SINCE
 from raftos.state.command import encode_compact
 from raftos.state.domain import Context
-from raftos.state.domains.files.origins import input_of
+from raftos.state.domains.files.origin_types import input_of
 from raftos.state.domains.files.tree import ROOT, find
 from raftos.state.tally import ROW_BYTES, STATE_BYTES, enabled_level
 

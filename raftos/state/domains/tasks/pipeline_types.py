@@ -31,6 +31,12 @@ def digest_of(*values: object) -> str:
     return hashlib.sha256(msgspec.json.encode(values, order="sorted")).hexdigest()[:32]
 
 
+def input_digest(local: str | None, versions: Mapping[str, str], position: tuple[int, int] | None) -> str:
+    """Return the digest of an item's local files, stored files and position; empty if it has none."""
+    own = (local, versions, position)
+    return digest_of(*own) if any(own) else ""
+
+
 def variables_digest(env: Mapping[str, object]) -> str:
     """Return the digest of the variables that a user has given a job."""
     return digest_of({name: str(env[name]) for name in env if not _ADDED_VARIABLE.fullmatch(name)})

@@ -22,7 +22,7 @@ from raftos.state.command import Rejected
 from raftos.state.domain import Context
 from raftos.state.domains.files import origins, tree_copy
 from raftos.state.domains.files.apply import apply_remove, decode_headers
-from raftos.state.domains.files.origin_types import RunKind
+from raftos.state.domains.files.origin_types import RunKind, input_of
 from raftos.state.domains.files.origins import Made, OriginReader, StoredOrigin, StoredRun
 from raftos.state.domains.files.tree import ROOT, find
 from raftos.state.domains.files.tree_copy import PlannedEntry
@@ -196,7 +196,7 @@ class ItemStore:
 
     def _is_other_input(self, path: str, replaced: _Replaced) -> bool:
         """Whether it is at the item's own path, and neither what this run has read nor a result of that."""
-        if not (self._run.has_files and self._item and path == origins.input_of(self._item)):
+        if not (self._run.has_files and self._item and path == input_of(self._item)):
             return False
         if replaced.made and replaced.made.origin.item == self._item:
             return False

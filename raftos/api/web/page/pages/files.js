@@ -8,6 +8,7 @@ import { DeletedFiles } from "./deleted-files.js";
 import { DeleteFolder, Rename } from "./file-actions.js";
 import { contentUrl, pageOf, parentOf, under } from "./file-paths.js";
 import { Preview } from "./file-preview.js";
+import { Origin } from "./origin.js";
 import { usePagedSearch } from "./paged-search.js";
 import { useDrop, useUploads } from "./upload-progress.js";
 
@@ -123,6 +124,7 @@ function File({ path, stat, mayWrite }) {
       <${Said} said=${said} />
       ${uploads.isUsed && html`<p class="hint">Dropped files go to <a href=${pageOf(parentOf(path))}>${parentOf(path)}</a>, under their own names.</p>${uploads.progress}`}
     </section>
+    <${Origin} stat=${stat} />
     <${Preview} stat=${stat} />
     <section class="card"><header><h2>Versions</h2>${mayWrite && html`<button class="quiet danger" onClick=${remove}>Delete the file</button>`}</header>
       <ul class="rows">${versions.map((each) => html`

@@ -2,6 +2,7 @@
 
 import { Said, html, useState } from "../lib.js";
 import { command, may, me, query, worksFor } from "../live.js";
+import { useMaySubmit } from "./work-rights.js";
 
 // As in raftos/client/flows.
 const EMPTY_JOB = "0aa1171c522c8be2a201f975f0a77b69088795787acb40fbede29c4ecfdd2876";
@@ -61,6 +62,7 @@ async function retry(run, steps) {
 
 export function FlowActions({ run, steps, isRunning }) {
   const [said, setSaid] = useState(null);
+  const maySubmit = useMaySubmit();
   const act = (action) => {
     setSaid({ ok: "Sending …" });
     action(run, steps).then(
@@ -73,9 +75,11 @@ export function FlowActions({ run, steps, isRunning }) {
   const button = isRunning
     ? (isOwn || may("operator")) && html`<button class="quiet danger" onClick=${ask}>Cancel</button>`
     : isOwn &&
+      maySubmit &&
       run.driver &&
       !run.succeeded &&
       steps.some(canRetry) &&
-      html`<button class="quiet" onClick=${() => act(retry)}>Retry</button>`;
+      html`<button class="quiet" onClick=${() => act(retry)}>Retry</button>
+        <small>It uses this run's scripts and its versions of the inputs.</small>`;
   return html`${!said?.ok && button}<${Said} said=${said} />`;
 }

@@ -1,8 +1,9 @@
 // Opens, lists and closes sessions. Apps are never served under the dashboard's origin, so connecting needs the CLI.
 
 import { Said, amount, date, html, shell, to, useState } from "../lib.js";
-import { command, may, useAnswer } from "../live.js";
+import { command, useAnswer } from "../live.js";
 import { ResultTable } from "../table.js";
+import { mayStop, useMaySubmit } from "./work-rights.js";
 
 const share = ({ cpu, memory, gpu }) => [amount("cpu", cpu), amount("memory", memory), gpu && `${gpu} GPU`].filter(Boolean).join(", ");
 const Field = ({ label, ...input }) => html`<label><span>${label}</span><input type="number" required step="any" min="0" ...${input} /></label>`;
@@ -10,6 +11,7 @@ const Field = ({ label, ...input }) => html`<label><span>${label}</span><input t
 export function Sessions({ rest: [copied] }) {
   const [closed, setClosed] = useState(false), [said, setSaid] = useState();
   const found = useAnswer("sessions/list", { closed }, ["tasks.", "sessions.", "usage."]);
+  const maySubmit = useMaySubmit();
   const close = (id) => confirm(`Close session ${id} and kill its processes?`)
     && command("tasks/cancel", { id }).then(() => setSaid(), (error) => setSaid({ bad: error.message }));
   return html`
@@ -24,10 +26,10 @@ export function Sessions({ rest: [copied] }) {
         Share: (each) => share(each.needs),
         Closes: (each) => date(each.closes_ms || null),
         Details: (each) => (each.state === "running" ? html`<code>${shell(`raftos session ${each.app === "shell" ? "attach" : "forward"}`, each.id)}</code>` : each.reason),
-        Action: (each) => may("user") && ["pending", "running"].includes(each.state) && html`<button class="button" onClick=${() => close(each.id)}>Close</button>`,
+        Action: (each) => mayStop(each.owner) && ["pending", "running"].includes(each.state) && html`<button class="button" onClick=${() => close(each.id)}>Close</button>`,
       }} />
     </section>
-    ${may("user") && (copied ? html`<${OpenLike} key=${copied} id=${copied} />` : html`<${Open} />`)}`;
+    ${maySubmit && (copied ? html`<${OpenLike} key=${copied} id=${copied} />` : html`<${Open} />`)}`;
 }
 
 function OpenLike({ id }) {

@@ -1,12 +1,16 @@
 // Tasks: what runs where, why something waits, and its output as it comes.
 
 import { Select } from "../form.js";
-import { Back, Command, Empty, Icon, Said, Split, ago, amount, bytes, html, labels, lasted, number, ownCommand, shell, signal, since, to, typed, useEffect, useFilter, useRef, useState } from "../lib.js";
-import { command, may, status, useAnswer } from "../live.js";
+import { Back, Command, Empty, Icon, Said, Split, ago, amount, bytes, html, labels, lasted, number, ownCommand, shell, signal, since, to, typed, useEffect, useFilter, useRef, useState, useVisitState } from "../lib.js";
+import { command, status, useAnswer } from "../live.js";
 import { Log } from "../log.js";
 import { Pager, Table } from "../table.js";
+import { pageOf, under } from "./file-paths.js";
+import { itemsFact, useResults } from "./item-results.js";
 import { Resubmit, Submit } from "./submit.js";
 import { Unconfirmed, useLostInstances } from "./unconfirmed.js";
+import { FileLink, inputPath, placeFacts } from "./work-links.js";
+import { mayRunAs, mayStop, useMaySubmit } from "./work-rights.js";
 
 const STATES = ["running", "pending", "assigned", "failed", "succeeded", "cancelled"];
 const KINDS = ["task", "job", "step", "service", "trigger", "session"];
@@ -84,6 +88,7 @@ export function Tasks({ rest: [chosen, action] }) {
   const [state, setState] = useFilter("state", stateFilter.value), fields = Object.fromEntries(["search", "kind", "name", "owner"].map((field) => [field, useFilter(field)]));
   const filters = Object.fromEntries(Object.entries(fields).map(([field, [value]]) => [field, value])), [cursors, setCursors] = useState([]), typing = useRef({});
   const { answer, problem } = useAnswer("tasks/submissions", { state, ...filters, limit: PAGE, cursor: cursors.at(-1) }, ["tasks.", "poll"]);
+  const maySubmit = useMaySubmit();
   useEffect(() => () => { stateFilter.value = ""; }, []);
   const filter = (field) => (value) => { fields[field][1](value); setCursors([]); };
   const typedFilter = (field) => ({ target }) => {
@@ -94,7 +99,7 @@ export function Tasks({ rest: [chosen, action] }) {
   const search = Object.values(filters).filter(Boolean).join(", ");
   const list = html`
     <section class="card list">
-      <header class="wrap"><h1>Tasks</h1>${may("user") && html`<a class="button" href="#/tasks/"><${Icon} name="plus" />Run</a>`}</header>
+      <header class="wrap"><h1>Tasks</h1>${maySubmit && html`<a class="button" href="#/tasks/"><${Icon} name="plus" />Run</a>`}</header>
       <label class="find"><${Icon} name="search" /><input id="find" type="search" placeholder="Any text …" aria-label="Filter tasks" defaultValue=${filters.search} onInput=${typedFilter("search")} /></label>
       <div class="filters">
         <${Select} label="Filter by state" value=${state} set=${(value) => { setState(value); setCursors([]); }} options=${choices("Any state", STATES)} />
@@ -110,12 +115,27 @@ export function Tasks({ rest: [chosen, action] }) {
       ${answer?.cursor && html`<button class="quiet wide" onClick=${() => setCursors([...cursors, answer.cursor])}>Older tasks</button>`}
     </section>`;
   const pane = chosen === undefined ? null
-    : chosen === "" ? html`<${Submit} />` : action === "copy" ? html`<${Resubmit} key=${chosen} id=${chosen} />` : html`<${Task} key=${chosen} id=${chosen} />`;
+    : chosen === "" ? html`<${Submit} />` : action === "copy" ? html`<${Resubmit} key=${chosen} id=${chosen} />` : html`<${Task} key=${chosen} id=${chosen} maySubmit=${maySubmit} />`;
   return html`<${Split} chosen=${chosen !== undefined} list=${list} pane=${pane} />`;
 }
 
-function Task({ id }) {
+/** The pipeline of a batch, or of a trigger's run that submits one. */
+function pipelineOf({ id, job, name, principal, output_to: path }) {
+  const pipelineName = job?.role === "trigger_driver" ? name : job?.batch?.name;
+  return path && pipelineName && principal && !id.includes(".") ? { path, name: pipelineName, principal } : null;
+}
+
+/** The label of the button that retries a task or an array; null if there is nothing to retry. */
+function retryLabel({ kind, state, states }) {
+  if (["service", "session"].includes(kind)) return null;
+  if (OPEN.has(state)) return states?.failed ? `Run the failed${states.cancelled ? " and cancelled" : ""} tasks again` : null;
+  if (state === "succeeded") return null;
+  return kind === "step" ? "Run only this step again" : "Run again";
+}
+
+function Task({ id, maySubmit }) {
   const { answer: task, problem } = useAnswer("tasks/show", { id }, ["tasks.", "poll"]), [said, setSaid] = useState(null), [busy, setBusy] = useState(false);
+  const results = useResults(task && pipelineOf(task));
   if (!task) return html`<section class="card pane"><header><${Back} page="tasks" /><h2>${id}</h2></header>${problem && html`<p class="problem">${problem}</p>`}</section>`;
   const act = (name) => async () => {
     setBusy(true);
@@ -129,35 +149,42 @@ function Task({ id }) {
     setBusy(false);
   };
   const parent = { service: "services", trigger: "triggers" }[task.kind], [array] = id.split("."), isJob = Boolean(task.job);
+  const retry = maySubmit && mayRunAs(task.owner) && retryLabel(task);
+  const readsStoredFiles = task.env.includes("RAFTOS_JOB_INPUTS") || task.job?.each_file;
+  const hasInput = task.item && task.job?.each_file;
+  // An assignment that is recalled uses up a number, although nothing has run.
+  const hasEarlierAttempt = task.attempts.some((each) => each.attempt !== task.attempt);
   const facts = [
     ["Kind", parent ? html`<a href=${to(parent, task.name)}>${task.kind} ${task.name}</a>` : task.kind],
     ["Array", array === id ? null : html`<a href=${to("tasks", array)}>${array}</a>`],
-    ["Node", task.node && html`<a href=${to("nodes", task.node)}>${task.node}</a>`], ["Attempt", task.attempt || null],
+    ["Node", task.node && html`<a href=${to("nodes", task.node)}>${task.node}</a>`], ["Attempt", hasEarlierAttempt ? task.attempt : null],
     ["Exit code", task.exit_code], ["Ran", task.usage && lasted(task.usage.wall_ms ?? 0)], ["Submitted", `${since(task.created_ms)}${task.owner ? ` by ${task.owner}` : ""}`],
     ["Requested", Object.entries(task.needs).map(([name, value]) => `${amount(name, value)}${name === "cpu" ? "" : ` ${name}`}`).join(", ")],
-    ["Node labels", labels(task.where) || null], ["Priority", task.priority], ["Item", task.item], ["Each file", task.job?.each_file], ["Output to", task.output_to], ["Notify", task.notify], ["Cancelled by", task.cancelled_by],
+    ["Node labels", labels(task.where) || null], ["Priority", task.priority], ["Cancelled by", task.cancelled_by],
+    hasInput ? ["Input", html`<${FileLink} path=${inputPath(task.item)} />`] : ["Item", task.item], ...placeFacts(task), ["Items", itemsFact(results)],
     ["CPU time", task.usage && lasted(task.usage.cpu_ms ?? 0)], ["Peak memory", task.usage && bytes(task.usage.peak_memory)],
   ].filter(([, fact]) => fact != null);
   return html`
     <section class="card pane">
       <header><${Back} page="tasks" /><${State} state=${task.state} /><h2>${task.name} <small>${id}</small></h2><small>${task.state}</small></header>
       <p><${Command}>${typed(task.command)}<//></p>
+      ${task.reason && html`<p class=${task.state === "failed" ? "problem" : "hint"}>${task.reason}</p>`}
       <dl class="facts">${facts.map(([label, fact]) => html`<div><dt>${label}</dt><dd>${fact}</dd></div>`)}</dl>
       ${task.waits_for && html`<p class="hint">Waiting for: ${task.waits_for}</p>`}
-      ${task.reason && html`<p class=${task.state === "failed" ? "problem" : "hint"}>${task.reason}</p>`}
       ${status.value?.nodes.some((node) => node.state === "down") && html`<${OnDownNodes} id=${id} />`}
       ${task.result != null && html`<h3>Result</h3><pre class="result" tabindex="0">${JSON.stringify(task.result, null, 2)}</pre>`}
       ${isJob && !task.states && task.attempt > 0 && !OPEN.has(task.state) && html`<${Outputs} task=${task} />`}
-      ${isJob && task.states && html`<${ArrayOutputs} task=${task} />`}
-      ${task.states ? html`<p>${Object.entries(task.states).map(([state, count]) => html`<span class="count"><${State} state=${state} />${number(count)} ${state}</span>`)}</p><${Parts} id=${id} hasFailed=${task.states.failed > 0} />`
+      ${isJob && task.states && !task.output_to && html`<${ArrayOutputs} task=${task} />`}
+      ${task.states ? html`<p class="spaced">${Object.entries(task.states).map(([state, count]) => html`<span class="count"><${State} state=${state} />${number(count)} ${state}</span>`)}</p><${Parts} id=${id} hasFailed=${task.states.failed > 0} />`
         : html`<${Log} task=${task} />`}
       ${task.attempts?.length > 1 && html`<${Attempts} attempts=${task.attempts.slice(0, -1)} />`}
+      ${retry && readsStoredFiles && html`<p class="hint spaced">A retry reads the old inputs, as they were at submission. A copy (“Run another like it”) reads today's.</p>`}
       <${Said} said=${said} />
       <footer>
-        ${may("user") && OPEN.has(task.state) && html`<button class="quiet danger" onClick=${() => confirm(`Cancel task ${id} and stop its processes?`) && act("cancel")()}>Cancel</button>`}
+        ${mayStop(task.owner) && OPEN.has(task.state) && html`<button class="quiet danger" onClick=${() => confirm(`Cancel task ${id} and stop its processes?`) && act("cancel")()}>Cancel</button>`}
         ${task.kind === "step" && isJob && html`<a class="quiet" href=${to("flows", `${task.job.manifest.split("/")[2]}/${task.key.slice(5, 21)}`)}>Open the flow</a>`}
-        ${may("user") && ["failed", "cancelled"].includes(task.state) && !["service", "session"].includes(task.kind) && html`<button class="quiet" disabled=${busy} onClick=${act("retry")}>${task.kind === "step" ? "Run only this step again" : "Run again"}</button>`}
-        ${may("user") && html`<a class="quiet" href=${task.kind === "session" ? to("sessions", id) : to("tasks", id, "copy")}>Run another like it</a>`}
+        ${retry && html`<button class="quiet" disabled=${busy} onClick=${act("retry")}>${retry}</button>`}
+        ${maySubmit && html`<a class="quiet" href=${task.kind === "session" ? to("sessions", id) : to("tasks", id, "copy")}>Run another like it</a>`}
         <span class="grow"></span><${Command}>${shell("raftos logs -f", id)}<//>
       </footer>
     </section>`;
@@ -179,8 +206,8 @@ const Attempts = ({ attempts }) => html`
 
 /** The tasks of an array; at first only the failed ones, if there are any. */
 function Parts({ id, hasFailed }) {
-  const [chosen, setChosen] = useState(null), state = chosen ?? (hasFailed ? "failed" : "");
-  const [paged, setPaged] = useState({}), cursor = paged.state === state ? paged.cursor : null;
+  const [chosen, setChosen] = useVisitState("partsState", null), state = chosen ?? (hasFailed ? "failed" : "");
+  const [paged, setPaged] = useVisitState("partsPage", {}), cursor = paged.state === state ? paged.cursor : null;
   const { answer } = useAnswer("tasks/list", { id, state, cursor, limit: MOST }, "tasks.");
   return html`
     <div class="controls"><${Select} label="Tasks of the array" value=${state} set=${setChosen} options=${[["", "All tasks"], ...STATES.map((each) => [each, `Only ${each}`])]} /></div>
@@ -192,16 +219,18 @@ const runFolder = (id, job) => [...job.manifest.split("/").slice(1, -2), "runs",
 
 function ArrayOutputs({ task: { id, job } }) {
   const folder = runFolder(id, job), { answer } = useAnswer("files/stat", { path: `/${folder.join("/")}` }, "tasks.ended");
-  return answer && html`<h3><a href=${to("files", ...folder)}>Output files</a></h3>`;
+  return answer && html`<h3><a href=${to("files", ...folder)}>Output files, by task</a></h3>`;
 }
 
 /** The files that a job's last attempt stored. */
-function Outputs({ task: { id, attempt, job } }) {
+function Outputs({ task: { id, attempt, job, state, output_to, output_note } }) {
   const folder = [...runFolder(id, job), id, attempt, "output"], [after, setAfter] = useState(null);
   const { answer } = useAnswer("files/list", { path: `/${folder.join("/")}`, after, limit: MAX_FILES }, "files.");
+  const isStored = output_to && state === "succeeded" && output_note !== "superseded";
+  const pathOf = (name) => under(isStored ? output_to : `/${folder.join("/")}`, name);
   return answer?.items.length > 0 && html`
     <h3><a href=${to("files", ...folder)}>Output files</a></h3>
     <ul class="rows outputs">${answer.items.map(({ name, kind, size_bytes }) => html`
-      <li><a href=${to("files", ...folder, name.replace(/\/$/, ""))}><${Icon} name=${kind} /><span>${name}</span><small>${bytes(size_bytes)}</small></a></li>`)}</ul>
+      <li><a href=${pageOf(pathOf(name))}><${Icon} name=${kind} /><span>${isStored ? pathOf(name) : name}</span><small>${bytes(size_bytes)}</small></a></li>`)}</ul>
     <${Pager} position=${after} next=${answer.next} set=${setAfter} />`;
 }
