@@ -923,9 +923,11 @@ CREATE TABLE tokens (
     secret TEXT,  -- level 9
     creators TEXT,  -- level 9
     created_ms INTEGER,  -- level 10
-    used_ms INTEGER  -- level 10
+    used_ms INTEGER,  -- level 10
+    sign_in TEXT  -- level 14
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX tokens_by_age ON tokens (created);
+CREATE INDEX tokens_by_sign_in ON tokens (sign_in) WHERE sign_in IS NOT NULL;  -- level 14
 CREATE INDEX tokens_by_source ON tokens (source, created) WHERE source IS NOT NULL;
 CREATE INDEX tokens_by_user ON tokens (user, created) WHERE user IS NOT NULL;
 CREATE INDEX tokens_expiry ON tokens (expires_ms) WHERE expires_ms IS NOT NULL;

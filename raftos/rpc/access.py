@@ -22,6 +22,7 @@ from raftos.state.command import described
 from raftos.state.domains.access import Role, TeamMembership
 
 MAX_PASSWORD_LENGTH = 1_024
+ADVISED_PASSWORD_LENGTH = 8
 LOGIN_TTL_MS = 30 * 24 * 3600 * 1000
 CODE_TTL_MS = 60_000
 JWT_TTL_MS = 600_000
@@ -108,7 +109,7 @@ class LoggedIn(Confidential, frozen=True):
 
 
 class LogOut(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Revoke the caller's token."""
+    """Revoke the caller's token. In a browser, also revoke that browser's logins at other members."""
 
 
 class LoggedOut(msgspec.Struct, frozen=True):
@@ -145,6 +146,14 @@ class Myself(msgspec.Struct, frozen=True):
     teams: list[TeamMembership] = []
     works_as: Annotated[str, described("For a team's token or task: the team, which owns all its work.")] = ""
     principal: Annotated[str, described("`user:NAME`, `team:NAME`, `token:ID` or `cluster`.")] = ""
+    sign_in: Annotated[str, described("For a browser: the same for all logins that end together.")] = ""
+
+
+def password_warning(password: str) -> str | None:
+    """Return the warning for a new password that is short."""
+    if len(password) < ADVISED_PASSWORD_LENGTH:
+        return f"this password is easy to guess; use at least {ADVISED_PASSWORD_LENGTH} characters"
+    return None
 
 
 PASSWORD_CHECK_S = 5.0

@@ -88,6 +88,7 @@ class HashPassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class PasswordHash(msgspec.Struct, frozen=True):
     hash: str
+    warning: Annotated[str | None, described("Why the password is weak.")] = None
 
 
 class CheckPassword(Confidential, frozen=True, forbid_unknown_fields=True):

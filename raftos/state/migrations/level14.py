@@ -98,4 +98,6 @@ ACTIONS: tuple[str | Callable[[sqlite3.Connection], None], ...] = (
     record BLOB NOT NULL,
     PRIMARY KEY (pipeline, item)
 ) STRICT, WITHOUT ROWID""",
+    "ALTER TABLE tokens ADD COLUMN sign_in TEXT",
+    "CREATE INDEX tokens_by_sign_in ON tokens (sign_in) WHERE sign_in IS NOT NULL",
 )

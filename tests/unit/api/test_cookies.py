@@ -138,3 +138,19 @@ def test_revoking_a_login_ends_the_browser_logins_derived_from_it(tmp_path: Path
         assert (await api.post("/v1/login/enter", left.json, authorization=None)).status == 401
 
     run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize(("has_cookie", "status"), [(True, 401), (False, 200)])
+def test_logout_ends_a_replaced_login_only_if_the_browser_had_it(
+    tmp_path: Path, has_cookie: bool, status: int
+) -> None:
+    async def scenario(api: Api) -> None:
+        old = await page(api)
+        wanted = {**(await api.post("/v1/login/code", {})).json, "cookie": True}
+        sent = old if has_cookie else {**old, "cookie": None}
+        entered = await api.post("/v1/login/enter", wanted, **sent)
+        new = {"cookie": cookie_of(entered), "authorization": f"Bearer {entered.json['token']}"}
+        assert (await api.request("POST", "/v1/logout", b"{}", new)).status == 200
+        assert (await api.request("GET", "/v1/whoami", headers=old)).status == status
+
+    run(tmp_path, scenario)

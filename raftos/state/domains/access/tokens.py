@@ -13,6 +13,7 @@ from raftos.levels import (
     POLICIES_SINCE,
     PRINCIPALS_SINCE,
     PRIVATE_SINCE,
+    SIGN_INS_SINCE,
     TEAMS_SINCE,
     TOKEN_DATES_SINCE,
     TOKEN_NAMES_SINCE,
@@ -30,6 +31,7 @@ from raftos.state.domains.access import (
     principals,
     rotation,
     rotation_types,
+    sign_ins,
     user_types,
     users,
 )
@@ -196,6 +198,7 @@ def apply_create_token(
     db.execute(_INSERT, (*row, expires_ms, command.uses, None))
     if context.level >= NOTICES_SINCE:
         db.execute("UPDATE tokens SET ttl_ms = ? WHERE id = ?", (command.ttl_ms, command.id))
+    sign_ins.begin(db, command)
     creators.record(db, command)
     activity.record_creation(db, command.id, context)
     context.counts[TOKENS] += 1
@@ -294,12 +297,19 @@ def apply_derive_token(db: sqlite3.Connection, command: DeriveToken, context: Co
                 count=context.counts[TOKENS],
             ),
         )
+    # The eviction may delete either of these logins.
+    sign_in = sign_ins.of(db, command.source) or command.id
+    replaced = sign_ins.of(db, command.replaces) if command.replaces else None
     limit = MAX_LOGINS if source == CLUSTER_LOGIN else MAX_DERIVED
     _evict_oldest(db, _OLDEST_DERIVED.format(rotation.without_secrets(db)), (source, limit - 1), context)
     expires_ms = context.time_ms + command.ttl_ms
     expires_ms = expires_ms if until_ms is None else min(expires_ms, until_ms)
     row = (command.id, command.hash, name, role, user, context.revision, expires_ms, None, source)
     db.execute(_INSERT, row)
+    if context.level >= SIGN_INS_SINCE:
+        sign_ins.add(db, command.id, sign_in)
+    if replaced:
+        sign_ins.merge(db, replaced, sign_in)
     activity.record_creation(db, command.id, context)
     if personal := _personal(db, source):
         db.execute(_LABEL, (personal[0], command.id))
@@ -334,7 +344,9 @@ def apply_revoke_token(db: sqlite3.Connection, command: RevokeToken, context: Co
         return _result(_read_tokens(db, _LISTED_ONE, (command.id,))[0], context)
     if not found:
         return Rejected("not_found", f"there is no token {shown(command.id)}; `raftos token ls` lists them")
-    delete(db, found[0].id, context)
+    sign_in = sign_ins.of(db, found[0].id)
+    for token_id in sign_ins.logins(db, sign_in) if sign_in else [found[0].id]:
+        delete(db, token_id, context)
     return _result(found[0], context)
 
 

@@ -9,7 +9,7 @@ from itertools import takewhile
 import msgspec
 
 from raftos.errors import NotFound
-from raftos.levels import TASKS_SINCE
+from raftos.levels import NODE_EVENTS_SINCE, TASKS_SINCE
 from raftos.state.clock import wall_of
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
@@ -224,7 +224,11 @@ def apply_drain(db: sqlite3.Connection, command: Drain, context: Context) -> Res
     drains.begin(db, command, context)
     if not agent.draining or command.reason is not None or command.deadline_ms is not None:
         db.execute(_DRAIN, (True, command.name))
-        context.emit(AgentDrained(command.name, draining=True))
+        event = AgentDrained(command.name, draining=True)
+        if context.level >= NODE_EVENTS_SINCE:
+            by = command.by or msgspec.UNSET
+            event = msgspec.structs.replace(event, by=by, reason=command.reason or msgspec.UNSET)
+        context.emit(event)
     return Ok(find_agent(db, command.name))
 
 

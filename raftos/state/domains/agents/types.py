@@ -342,6 +342,8 @@ class AgentDrained(Event, frozen=True, tag="agents.drained"):
 
     name: Annotated[str, described("The agent's name.")]
     draining: Annotated[bool, described("Whether it is now drained.")]
+    by: Annotated[str | msgspec.UnsetType, described("Who drained it.")] = msgspec.UNSET
+    reason: Annotated[str | msgspec.UnsetType, described("The reason that was given.")] = msgspec.UNSET
 
 
 class AgentForgotten(Event, frozen=True, tag="agents.forgotten"):

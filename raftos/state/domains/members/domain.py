@@ -6,7 +6,7 @@ import sqlite3
 from collections.abc import Iterator
 
 from raftos.errors import InvalidInput, NotFound
-from raftos.levels import FIRST_LEVEL, REQUIRED_ENCRYPTION_SINCE
+from raftos.levels import FIRST_LEVEL, NODE_EVENTS_SINCE, REQUIRED_ENCRYPTION_SINCE
 from raftos.state.clock import wall_of
 from raftos.state.command import MAX_ROWS, Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
@@ -134,7 +134,10 @@ def apply_register(
     since_ms = known_since_ms if state == "alive" else context.time_ms
     about = (command.version, "alive", since_ms, command.level)
     db.execute(_WRITE, (command.id, command.name, command.endpoint, command.peer_address, *about))
-    context.emit(MemberRegistered(command.id, command.name))
+    if state in {"alive", "down"} and context.level >= NODE_EVENTS_SINCE:
+        context.emit(MemberRegistered(command.id, command.name, is_restart=True))
+    else:
+        context.emit(MemberRegistered(command.id, command.name))
     return Ok(get(db, Get(command.id)))
 
 

@@ -254,6 +254,7 @@ class MemberRegistered(Event, frozen=True, tag="members.registered"):
 
     id: Annotated[str, described("The member's id.")]
     name: Annotated[str, described("The member's name.")]
+    is_restart: Annotated[bool | msgspec.UnsetType, described("It had registered before.")] = msgspec.UNSET
 
 
 class MemberMarked(Event, frozen=True, tag="members.marked"):
