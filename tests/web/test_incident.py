@@ -78,6 +78,7 @@ def test_stopped_service_may_still_run_on_a_dead_node(tab, home, tmp_path):
         expect(tab.locator(".pane")).to_contain_text(re.compile("n3 is down.*may still run"), timeout=40_000)
         expect(tab.locator(".list")).to_contain_text("may still run")
         expect(tab.locator(".pane")).not_to_contain_text("has ended")
+        assert "may still run" in printed("raftos service ls 2>&1", home)
         check_layouts(tab, tmp_path / "service")
 
 

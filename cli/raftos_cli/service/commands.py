@@ -145,6 +145,9 @@ def ls(run: Invocation) -> None:
     """List services."""
     with run.client() as client:
         items = client.services.list()
+        stopped = {each.name for each in items if each.state == "stopped"}
+        if stopped:
+            warn_of_unconfirmed(run, client, "instance", lambda item: item.name in stopped)
     run.output.data({"items": items}, lambda: display.print_services(items))
     for each in items:
         if each.outdated_secrets:

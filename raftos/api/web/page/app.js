@@ -1,7 +1,7 @@
 // The frame: who is signed in, which page, and the keys that lead there.
 
 import { Icon, html, render, signal, useEffect } from "./lib.js";
-import { may, me, signInProblem, signOut, start, status, streaming, trouble, useCode, useCodeWithKept, via } from "./live.js";
+import { isConfirmed, isPartlyUnknown, may, me, signInProblem, signOut, start, status, streaming, trouble, useCode, useCodeWithKept, via } from "./live.js";
 import { losses, pageResets } from "./access.js";
 import { followTasks } from "./lanes.js";
 import { Palette } from "./palette.js";
@@ -22,7 +22,7 @@ import { Tasks } from "./pages/tasks.js";
 import { Teams } from "./pages/teams.js";
 import { Tokens } from "./pages/tokens.js";
 import { Sessions } from "./pages/sessions.js";
-import { SignIn, linkProblem } from "./pages/sign-in.js";
+import { SignIn, failoverProblem, linkProblem } from "./pages/sign-in.js";
 import { Triggers } from "./pages/triggers.js";
 import { Users } from "./pages/users.js";
 
@@ -59,7 +59,7 @@ const menu = signal(false);
 function Frame() {
   const [page, ...rest] = (place.value.replace(/^#\//, "") || "overview").split("/").map(decoded);
   const name = Object.hasOwn(PAGES, page) ? page : "overview", { title, view: View } = PAGES[name];
-  const now = status.value, is = now && verdict(now);
+  const now = status.value, is = verdict(now);
   useEffect(followTasks, [losses.value]);
   useEffect(() => { document.title = `${is && is.level !== "ok" ? "● " : ""}${title} · ${now?.cluster ?? "raftos"}`; });
   return html`
@@ -75,9 +75,10 @@ function Frame() {
       <button class="quiet sign-out" onClick=${() => confirmLeaving() && signOut()} title=${me.value ? `${me.value.name}, ${me.value.role}` : ""}><${Icon} name="out" /><span>Sign out</span></button>
       <p class=${`link ${trouble.value ? "bad" : streaming.value ? "ok" : ""}`}><i></i><span>${trouble.value ? "waiting" : `live, via ${via.value}`}</span></p>
     </nav>
-    <main id="main" tabindex="-1">
-      ${trouble.value && html`<p class="banner" role="alert"><${Icon} name="warn" />${trouble.value}. The data may be stale; reconnecting automatically.</p>`}
-      ${is?.level === "bad" && name !== "overview" && !trouble.value && html`
+    <main id="main" tabindex="-1" class=${isConfirmed.value ? "" : "unconfirmed"}>
+      ${isPartlyUnknown.value && is?.level !== "bad" && html`
+        <p class="banner"><${Icon} name="warn" />A part of this page could not be refreshed, so it may be out of date. Retrying automatically.</p>`}
+      ${is?.level === "bad" && name !== "overview" && html`
         <div role="alert"><a class="banner bad" href="#/overview"><${Icon} name="warn" /><span><strong>${is.title}.</strong> ${is.text}</span></a></div>`}
       <${View} key=${pageResets.value} rest=${rest} own=${OWN} />
     </main>
@@ -153,7 +154,7 @@ try {
   if (keptValues) await useCodeWithKept(code, keptValues);
   else if (code) await useCode(code, resumed);
 } catch (error) { // An existing login stays.
-  if (me.value === null) signInProblem.value = linkProblem(error);
+  if (me.value === null) signInProblem.value = (resumed ? failoverProblem : linkProblem)(error);
 }
 if (me.value !== null) start();
 render(html`<${App} />`, document.getElementById("app"));

@@ -1,6 +1,6 @@
 // What the page knows of the cluster, and how it stays true.
 //
-//   status     asked for every 2 s; so it is also what tells that this member is gone
+//   status     asked for every 2 s; so it is also what tells that this member is slow or gone
 //   history    the last 15 minutes once, then what is new
 //   events     one stream, read with fetch, which shows its errors; resumed after the last id
 //
@@ -21,12 +21,37 @@ const SIGNED_OUT = "raftos-signed-out";
 const POLL_MS = 2000, HIDDEN_MS = 10_000, SILENT_MS = 5000, GATHER_MS = 300, CODE_MS = 15_000;
 /** Below the page's own timeout, so that the member can respond with the cause. */
 const MEMBER_TIMEOUT = { "Raftos-Timeout-Ms": "4000" };
+/** A login code is valid once, so its exchange must outlast a slow member. The login lock's lease is longer. */
+const PATIENT = { headers: { "Raftos-Timeout-Ms": "12000" }, wait_ms: 14_000 };
+/** A status that takes longer leaves the cluster's state unknown. */
+const SLOW_MS = 4000;
+const STATUS_TIMEOUT_MS = 8000;
+/** A member that sends nothing at all for this long is frozen or unreachable. The login code is still valid then. */
+const GONE_MS = 15_000;
+/** A member that is without a quorum for less may be slow, or wait for an election. */
+const CUT_OFF_MS = 5000;
+const PROBE_TIMEOUT_MS = 4000;
+/** Twice the silence after which the event stream reconnects. */
+const STREAM_LATE_MS = 2 * SILENT_MS;
 const MOST_LINES = 200, MOST_ROWS = 450;
 
 export const me = signal(localStorage.getItem(TOKEN) ? undefined : null); // undefined: not known yet, null: nobody
 export const signInProblem = signal(null);
-export const status = signal(null);
 export const trouble = signal(null); // why nothing new arrives
+const lastStatus = signal(null);
+const unconfirmedNode = (node) => (node.state === "alive" ? { ...node, state: "unknown", load: null } : node);
+/** While nothing new arrives, no node counts as alive. */
+export const status = computed(() => {
+  const last = lastStatus.value;
+  return last && trouble.value ? { ...last, nodes: last.nodes.map(unconfirmedNode) } : last;
+});
+const isCutOff = signal(false); // whether the member that sent the last status has lost its quorum
+const failingQueries = signal(0);
+const isStreamLate = signal(false);
+/** Whether the member responds, but a part of the open page could not be refreshed. */
+export const isPartlyUnknown = computed(() => failingQueries.value > 0 || isStreamLate.value);
+/** Whether the open page is current. If it is not, it must call nothing healthy or stopped. */
+export const isConfirmed = computed(() => !trouble.value && !isCutOff.value && !isPartlyUnknown.value);
 export const streaming = signal(false);
 export const feed = signal([]);
 export const grantChanges = signal(0); // `access.js` counts them; each renews every query
@@ -51,7 +76,8 @@ export class Refused extends Error {
 
 const saysCutOff = (response) => response.headers.get("raftos-quorum") === "lost";
 
-let isCutOff = false; // whether the member that sent the last status has lost its quorum
+let respondedAt = 0; // when the member last sent anything
+let streamedAt = 0;
 let offsetMs = 0;
 /** The members' wall clock in milliseconds, which the times in responses refer to. */
 export const clusterWallMs = () => Date.now() - skew.value;
@@ -77,9 +103,11 @@ export const credential = () => bearer(currentToken() ?? "");
 const exactNumber = (_, value, { source }) => (typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER ? JSON.rawJSON(source) : value);
 
 /** Replaces the browser's own words for a failed connection. */
-export function noResponse() {
-  throw new Error("the member did not respond; if this was a change, check whether it took effect");
+export function noResponse(cause) {
+  throw new Error("the member did not respond; if this was a change, check whether it took effect", { cause });
 }
+
+const LOGIN_ENDED = "Your login has ended: it expired, or a sign-out, a new password or an admin revoked it.";
 
 /** With `isLogin`, a rejection concerns the credentials in the request, and does not end the current login. */
 export async function ask(path, options = {}) {
@@ -91,20 +119,22 @@ export async function ask(path, options = {}) {
     headers: { ...credential(), ...(body === undefined ? {} : { "Content-Type": "application/json" }), ...headers },
     signal: aborted ? AbortSignal.any([aborted, limit]) : limit,
   }).catch(noResponse);
-  if (path === "/v1/status") isCutOff = saysCutOff(answer);
+  respondedAt = Date.now();
+  if (path === "/v1/status") isCutOff.value = saysCutOff(answer);
   const now = Number(answer.headers.get("raftos-time"));
   if (now) offsetMs = Number(answer.headers.get("raftos-ahead-ms"));
   if (now && Math.abs(clusterWallMs() - wallOf(now)) > 1500) skew.value = Date.now() - wallOf(now);
   if (answer.status === 401 && !isLogin) {
     await loginFinished(); // Another tab may have replaced the cookie while this request was in flight.
     if (![token, null].includes(currentToken())) return ask(path, options);
+    if (currentToken() !== null) signInProblem.value ??= LOGIN_ENDED;
     forget();
   }
   const text = await answer.text().catch(noResponse);
   if (!answer.ok && !text.startsWith("{")) throw new Refused(null, answer.status); // From a proxy.
   const value = JSON.parse(text);
   if (value?.result && JSON.rawJSON) value.result = JSON.parse(text, exactNumber).result;
-  if (!answer.ok) throw new Refused(value.error, answer.status);
+  if (!answer.ok) throw new Refused({ ...value.error, isBusy: answer.headers.has("retry-after") }, answer.status);
   return value;
 }
 
@@ -123,6 +153,11 @@ export function useAnswer(name, fields, topic, version) {
     let gone = false, timer = null;
     let sent = 0;
     let shown = 0; // Responses can arrive out of order.
+    let isFailing = false;
+    const setFailing = (fails) => {
+      failingQueries.value += Number(fails) - Number(isFailing);
+      isFailing = fails;
+    };
     const renew = async () => {
       timer = null;
       const request = ++sent;
@@ -131,24 +166,28 @@ export function useAnswer(name, fields, topic, version) {
         if (gone || request < shown) return;
         shown = request;
         setFound({ answer, version });
+        setFailing(false);
       } catch (error) {
         if (gone || request < shown) return;
         const isGone = [403, 404].includes(error.status);
         setFound((old) => ({ ...(isGone ? {} : old), problem: error.message, isMissing: error.status === 404 }));
-        if (!(error.status < 500)) timer ??= setTimeout(renew, POLL_MS); // A member that starts, or none that answers.
+        const isTemporary = !(error.status < 500) || error.isBusy;
+        setFailing(isTemporary && fields?.consistency !== null); // The others also fail while any node is down.
+        if (isTemporary) timer ??= setTimeout(renew, POLL_MS); // A member that starts, or none that answers.
       }
     };
     renew();
     const stops = [topic || []].flat().map((each) => on(each, () => { timer ??= setTimeout(renew, GATHER_MS); }));
-    return () => { gone = true; clearTimeout(timer); stops.forEach((stop) => stop()); };
+    return () => { gone = true; setFailing(false); clearTimeout(timer); stops.forEach((stop) => stop()); };
   }, [name, JSON.stringify(fields), version, grantChanges.value]);
   return found;
 }
 
 // Who is signed in
 
-async function enter(path, body) {
-  const login = await ask(path, { body: { ...body, cookie: true }, headers: MEMBER_TIMEOUT, isLogin: true });
+/** The request carries the login that it replaces, if any, so that a sign-out also ends that one. */
+async function enter(path, body, timeouts = { headers: MEMBER_TIMEOUT }) {
+  const login = await ask(path, { body: { ...body, cookie: true }, isLogin: true, ...timeouts });
   localStorage.setItem(TOKEN, login.token);
   // A typed token has the same identity as its login, so the open forms can stay.
   if (!typedToken) me.value = undefined;
@@ -163,6 +202,8 @@ async function exchangeToken(token) {
 }
 
 async function signInWithToken(token) {
+  const [stray] = token.match(/[^ -~]/u) ?? []; // The browser would not send it in a header.
+  if (stray) throw new Refused({ message: `This is not a whole token: it contains “${stray}”. Copy it again.` }, 400);
   const who = await askWithToken("/v1/whoami", token);
   try {
     if (!(await hasLostQuorum())) return await exchangeToken(token);
@@ -196,6 +237,8 @@ async function exchangeTypedToken() {
 }
 
 const identityOf = (who) => `${who?.role}:${who?.name}`;
+/** The same for the logins that a sign-out ends together. */
+const signInOf = (who) => [identityOf(who), who?.sign_in].filter(Boolean).join(":");
 
 // What the page has loaded, and its login code, belong to one identity. Another one gets a new page.
 let loadedFor = null;
@@ -216,16 +259,16 @@ effect(() => {
 /** Follows a change of the user's role, without the reload that would discard open forms. */
 function updateIdentity(who) {
   const hasSameTeams = JSON.stringify(who.teams) === JSON.stringify(me.value?.teams);
-  if (identityOf(who) === identityOf(me.value) && who.cluster_id === me.value.cluster_id && hasSameTeams) return;
+  if (signInOf(who) === signInOf(me.value) && who.cluster_id === me.value.cluster_id && hasSameTeams) return;
   if (who.name === me.value?.name) loadedFor = identityOf(who);
   me.value = who;
 }
 
-/** Exchange a code for a login. After a failover of the identity `resumed`, another tab's login is used if it is the same. */
+/** Exchange a code for a login. After a failover of the sign-in `resumed`, another tab's login is used if it is the same. */
 export const useCode = (code, resumed) => withLoginLock(async () => {
   const current = resumed && localStorage.getItem(TOKEN) && await ask("/v1/whoami", { isLogin: true }).catch(() => null);
-  if (current && identityOf(current) === resumed) me.value = current;
-  else await enter("/v1/login/enter", { code });
+  if (current && signInOf(current) === resumed) me.value = current;
+  else await enter("/v1/login/enter", { code }, PATIENT);
 });
 
 /** Completes a failover that has passed kept values. Only the login code proves that they come from the user's own page. */
@@ -245,12 +288,16 @@ export const ownLoginId = () => localStorage.getItem(TOKEN)?.split("_")[2];
 // Another tab has signed in or out.
 addEventListener("storage", ({ key, newValue }) => {
   if (key !== TOKEN) return;
+  if (newValue) signInProblem.value = null;
   typedToken = null;
   me.value = newValue ? undefined : null;
   if (newValue) start();
   else stop();
 });
 addEventListener("storage", ({ key }) => key === SIGNED_OUT && deleteKept());
+
+const OLDER_LOGINS = "You are signed out here. This login is from before the cluster's upgrade was complete, "
+  + "so this browser may still be signed in at other members. Sign out there too.";
 
 /** Signs this browser out immediately, and then reports if the cluster could not revoke the login. */
 export async function signOut() {
@@ -260,13 +307,14 @@ export async function signOut() {
     signInProblem.value = `This browser is signed out, but its login could not be ended, because ${cause}. `
       + `It stays valid until it expires, or until you revoke ${id} on the Tokens page.`;
   };
+  const mayLeaveLogins = me.value && !me.value.sign_in && status.value?.nodes.length > 1;
   signInProblem.value = null;
   // A logout would revoke the typed token itself, which the user's other clients need.
   if (!typedToken) {
-    if (isCutOff) report("there is no quorum");
+    if (isCutOff.value) report("there is no quorum");
     pendingLogout = ask("/v1/logout", { body: {}, headers: MEMBER_TIMEOUT, isLogin: true }).then(
-      () => { signInProblem.value = null; },
-      (error) => error.status === 401 || report(error.code === "no_quorum" || isCutOff ? "there is no quorum" : "the cluster did not confirm it"),
+      () => { signInProblem.value = mayLeaveLogins ? OLDER_LOGINS : null; },
+      (error) => error.status === 401 || report(error.code === "no_quorum" || isCutOff.value ? "there is no quorum" : "the cluster did not confirm it"),
     );
   }
   forget();
@@ -283,7 +331,7 @@ function forget() {
 
 // Staying current
 
-let running = null, listening = null, last = null, misses = 0, code = null, codeAt = 0;
+let running = null, listening = null, last = null, code = null, codeAt = 0;
 
 const rest = (ms, aborted) => new Promise((go) => {
   const timer = setTimeout(go, ms);
@@ -310,6 +358,7 @@ function stop() {
 function listen() {
   if (listening || document.hidden) return;
   listening = new AbortController();
+  streamedAt = Date.now();
   stream(listening.signal);
 }
 
@@ -324,46 +373,78 @@ document.addEventListener("visibilitychange", () => {
   else if (running) listen();
 });
 
+async function refreshStatus(aborted) {
+  const slow = setTimeout(() => { trouble.value ??= `${via.value} is slow to respond`; }, SLOW_MS);
+  try {
+    const now = await ask("/v1/status", { signal: aborted, wait_ms: STATUS_TIMEOUT_MS });
+    batch(() => {
+      lastStatus.value = now;
+      trouble.value = null;
+      isStreamLate.value = listening !== null && Date.now() - streamedAt > STREAM_LATE_MS;
+    });
+  } finally {
+    clearTimeout(slow);
+  }
+}
+
+async function refreshHistory() {
+  if (document.hidden) return;
+  const past = await query("history", { since_ms: history.value.times.at(-1), consistency: null });
+  history.value = longer(history.value, past);
+}
+
+async function refreshIdentity(aborted) {
+  const who = await ask("/v1/whoami", { signal: aborted, wait_ms: STATUS_TIMEOUT_MS });
+  if (!aborted.aborted) updateIdentity(who);
+}
+
+/** Shows each response as it arrives. Returns the status request's error, if any; the next poll repeats the others. */
+async function refresh(aborted) {
+  const [{ reason }] = await Promise.allSettled([refreshStatus(aborted), refreshHistory(), refreshIdentity(aborted)]);
+  return reason;
+}
+
+const isSlowness = (error) => error.cause?.name === "TimeoutError" || error.isBusy;
+
 async function poll(aborted) {
-  let wasCutOff = false;
+  let failures = 0; // Consecutive ones that slowness does not explain.
+  let failingSince = null;
+  let cutOffSince = null;
   while (!aborted.aborted) {
-    try {
-      const since_ms = history.value.times.at(-1);
-      // Each is shown as it comes: the sentence does not wait for the lanes.
-      await Promise.all([
-        ask("/v1/status", { signal: aborted, wait_ms: 2500 }).then((now) => batch(() => {
-          misses = 0;
-          status.value = now;
-          trouble.value = null;
-        })),
-        document.hidden || query("history", { since_ms, consistency: null }).then((past) => { history.value = longer(history.value, past); }),
-        ask("/v1/whoami", { signal: aborted }).then((who) => aborted.aborted || updateIdentity(who)),
-      ]);
-      if (typedToken && !isCutOff) {
+    const startedAt = Date.now();
+    const error = await refresh(aborted);
+    if (aborted.aborted) return;
+    renewCode(aborted);
+    if (error) {
+      failingSince ??= startedAt;
+      failures = isSlowness(error) ? 0 : failures + 1;
+      const silentMs = Date.now() - Math.max(failingSince, respondedAt);
+      if (failures >= 2 || silentMs > GONE_MS) await moveOn({ needsQuorum: Date.now() - failingSince < GONE_MS });
+      else if (!failures) trouble.value = `${via.value} is slow to respond`;
+    } else {
+      failures = 0;
+      failingSince = null;
+      cutOffSince = isCutOff.value ? cutOffSince ?? startedAt : null;
+      if (typedToken && !isCutOff.value) {
         pendingExchange = exchangeTypedToken();
         await pendingExchange;
       }
-      await renewCode(status.value);
-      if (isCutOff && wasCutOff) await moveToMajority(); // One such response may come from an election.
-      wasCutOff = isCutOff;
+      if (cutOffSince && Date.now() - cutOffSince > CUT_OFF_MS) await moveToMajority();
       if (!document.hidden) for (const [topic, heard] of listeners) if (topic === "poll") heard();
-    } catch (error) {
-      if (aborted.aborted || error.status === 401) return;
-      misses += 1;
-      if (misses >= 2) {
-        trouble.value = `${via.value} is not responding`;
-        await moveOn();
-      }
     }
-    await rest(document.hidden && !misses ? HIDDEN_MS : POLL_MS, aborted);
+    await rest(document.hidden && !error && !cutOffSince ? HIDDEN_MS : POLL_MS, aborted);
   }
 }
 
 /** A code that lets this page in at another member, should this one go. It is good for a minute. */
-async function renewCode(now) {
-  if (now.nodes.length < 2 || Date.now() - codeAt < CODE_MS) return;
+async function renewCode(aborted) {
+  if (!(status.value?.nodes.length > 1) || Date.now() - codeAt < CODE_MS) return;
   codeAt = Date.now();
-  ({ code } = await command("login/code", {}));
+  try {
+    ({ code } = await ask("/v1/login/code", { body: {}, signal: aborted, wait_ms: CODE_MS }));
+  } catch {
+    codeAt = 0; // The next poll tries again.
+  }
 }
 
 const joined = (old, more) => [...old, ...more].slice(-MOST_ROWS);
@@ -410,43 +491,52 @@ function otherEndpoints() {
   return nodes.filter((node) => node.name !== via.value && node.endpoint?.startsWith(location.protocol)).map((node) => node.endpoint);
 }
 
-function moveTo(endpoint, problem) {
-  if (!mayLeave(problem)) return;
-  allowLeaving();
-  document.body.inert = true; // Later input would not reach the next member.
-  const values = exportKept();
-  if (values !== null) addEventListener("pagehide", leaveKept);
-  location.replace(`${endpoint}/?${new URLSearchParams({ resume: identityOf(me.value) })}#enter=${code ?? "none"}${values ? `&kept=${values}` : ""}${location.hash.replace(/^#/, "")}`);
+/** A member that responds, as `{endpoint, hasQuorum}`; else null. One that is still starting does not count. */
+async function probe(endpoint) {
+  const response = await fetch(`${endpoint}/livez`, { signal: AbortSignal.timeout(PROBE_TIMEOUT_MS) }).catch(() => null);
+  return response?.ok ? { endpoint, hasQuorum: !saysCutOff(response) } : null;
 }
 
-/** The endpoint of the first other member that reports a quorum, or null. */
-function findMajority() {
-  const probes = otherEndpoints().map(async (endpoint) => {
-    const response = await fetch(`${endpoint}/livez`, { signal: AbortSignal.timeout(1500) });
-    if (saysCutOff(response)) throw new Error("no quorum");
-    return endpoint;
+/** The first other member that reports a quorum, or else any that responds. */
+async function findOtherMember() {
+  const probes = otherEndpoints().map(probe);
+  const withQuorum = probes.map(async (pending) => {
+    const found = await pending;
+    if (!found?.hasQuorum) throw new Error("no quorum");
+    return found;
   });
-  return Promise.any(probes).catch(() => null);
+  return Promise.any(withQuorum).catch(async () => (await Promise.all(probes)).find(Boolean));
+}
+
+async function moveTo(endpoint, problem) {
+  if (!running || !mayLeave(problem)) return;
+  document.body.inert = true; // Later input would not reach the next member.
+  if (!(await probe(endpoint))) { // It has failed meanwhile, perhaps while the question was open.
+    document.body.inert = false;
+    return;
+  }
+  allowLeaving();
+  const values = exportKept();
+  if (values !== null) addEventListener("pagehide", leaveKept);
+  location.replace(`${endpoint}/?${new URLSearchParams({ resume: signInOf(me.value) })}#enter=${code ?? "none"}${values ? `&kept=${values}` : ""}${location.hash.replace(/^#/, "")}`);
+  if (running) await rest(GONE_MS, running.signal); // Another attempt would cancel a slow navigation.
 }
 
 async function moveToMajority() {
-  const next = await findMajority();
-  if (next) moveTo(next, "has lost its quorum");
+  const next = await findOtherMember();
+  if (next?.hasQuorum) await moveTo(next.endpoint, "has lost its quorum");
 }
 
-/** The member that served this page is gone: continue at another, with a quorum if possible, at the same place. */
-async function moveOn() {
-  const others = otherEndpoints();
-  if (!others.length) return;
-  try {
-    const next = await findMajority() ?? await Promise.any(others.map(async (endpoint) => {
-      await fetch(`${endpoint}/livez`, { mode: "no-cors", signal: AbortSignal.timeout(1500) });
-      return endpoint;
-    }));
-    moveTo(next, "is not responding");
-  } catch {
-    trouble.value = "No member is reachable";
-  }
+/**
+ * The member that served this page is gone: continue at another, at the same place. One without a quorum cannot
+ * accept the login code, so `needsQuorum` waits for an election.
+ */
+async function moveOn({ needsQuorum }) {
+  const problem = `${via.value} is not responding`;
+  trouble.value ??= problem;
+  const next = await findOtherMember();
+  trouble.value = !next && otherEndpoints().length ? "No member is reachable" : problem;
+  if (next && (next.hasQuorum || !needsQuorum)) await moveTo(next.endpoint, "is not responding");
 }
 
 // Events
@@ -483,9 +573,11 @@ async function stream(aborted) {
       streaming.value = true;
       for await (const messages of read(answer)) {
         alive();
+        respondedAt = Date.now();
         take(messages);
         // Behind a proxy, the status may already come from a member of the majority.
-        if (!isCutOff && messages.some(isOldBookmark)) silence.abort();
+        if (!messages.some(isOldBookmark)) streamedAt = Date.now();
+        else if (!isCutOff.value) silence.abort();
       }
     } catch { /* The status says what is wrong. */ }
     clearTimeout(timer);

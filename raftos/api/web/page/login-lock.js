@@ -2,7 +2,8 @@
 // `navigator.locks` would need TLS, so the lock is a lease in `localStorage`.
 
 const LOCK = "raftos-login-lock";
-const LEASE_MS = 8000;
+/** Longer than the requests of one login may take. */
+const LEASE_MS = 20_000;
 const SETTLE_MS = 100;
 
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));

@@ -3,6 +3,7 @@
 import { drainText } from "./attention.js";
 import { Command, Empty, Icon, Loading, amount, bytes, html, labels, number, percent, shell, to, useState } from "../lib.js";
 import { command, may, status, useAnswer } from "../live.js";
+import { Field, Form, useAction } from "../form.js";
 import { Chart, Figure } from "../lanes.js";
 import { Pager, Table } from "../table.js";
 import { Lead, STATES } from "./overview.js";
@@ -12,7 +13,13 @@ const forecastText = (forecast) => `${percent(forecast.cpu_percent)} in ${foreca
   ? "error not measured yet"
   : `error ${forecast.error_percent} points, "no change" ${forecast.no_change_error_percent}; ${forecast.used ? "used" : "not used"} for placement`}`;
 
+function levelOf({ state, drain, leaving, trouble }) {
+  if (state !== "alive") return "bad";
+  return drain || leaving || trouble ? "warn" : "ok";
+}
+
 export function Node({ rest: [name] }) {
+  const [formFor, showFormFor] = useState(null);
   const now = status.value, node = now?.nodes.find((each) => each.name === name);
   if (!now) return html`<${Loading} />`;
   if (!node) return html`<section class="card"><${Empty} title=${`There is no node ${name ?? ""}`}><a href="#/nodes">All nodes</a><//></section>`;
@@ -27,11 +34,12 @@ export function Node({ rest: [name] }) {
     ...(node.tiers ? [["File tiers", `${bytes(node.tiers.hot_bytes)} hot, ${bytes(node.tiers.cold_bytes)} cold`]] : []),
   ];
   return html`
-    <header class=${`verdict ${node.state === "alive" ? "ok" : "bad"}`}>
+    <header class=${`verdict ${levelOf(node)}`}>
       <span class="lamp"></span>
-      <div><h1>${node.name}</h1><p>${STATES[node.state] || (node.role === "agent" ? "runs tasks" : `${node.role}, ${late ? `${number(late)} entries behind` : "up to date"}`)}</p>${node.drain && html`<p>It ${drainText(node.drain)}</p>`}${node.leaving && html`<p>It is being removed: ${node.leaving}.</p>`}</div>
-      <span class="grow"></span><${Lead} node=${node} /><${Drain} name=${name} />
+      <div class="grow"><h1>${node.name}</h1><p>${STATES[node.state] || (node.role === "agent" ? "runs tasks" : `${node.role}, ${late ? `${number(late)} entries behind` : "up to date"}`)}</p>${node.drain && html`<p>It ${drainText(node.drain)}</p>`}${node.leaving && html`<p>It is being removed: ${node.leaving}.</p>`}</div>
+      <${Lead} node=${node} /><${Drain} key=${name} name=${name} showForm=${() => showFormFor(name)} />
     </header>
+    ${formFor === name && html`<${DrainForm} name=${name} close=${() => showFormFor(null)} />`}
     ${node.trouble && html`<div class="alarm"><${Icon} name="warn" /><p>${node.trouble}</p></div>`}
     ${now.alarms.filter((alarm) => alarm.node === name).map((alarm) => html`<div class="alarm"><${Icon} name="warn" /><p><strong>${alarm.alarm}</strong> ${alarm.message}</p></div>`)}
     <section class="card charts">
@@ -70,15 +78,28 @@ function Running({ name }) {
 }
 
 /** Give it no more tasks, or some again. */
-function Drain({ name }) {
-  const { answer } = useAnswer("agents/list", {}, "agents."), [problem, setProblem] = useState("");
+function Drain({ name, showForm }) {
+  const { answer } = useAnswer("agents/list", {}, "agents.");
+  const action = useAction();
   const agent = answer?.items.find((each) => each.name === name);
   if (!agent || !may("operator")) return null;
-  const go = async () => {
-    const reason = agent.draining ? "" : prompt(`Drain ${name}? It gets no new tasks, and its service instances move to other nodes.\n\nReason (optional):`);
-    if (reason === null) return;
-    try { await command(agent.draining ? "agents/undrain" : "agents/drain", reason.trim() ? { name, reason } : { name }); setProblem(""); } catch (error) { setProblem(error.message); }
+  const undrain = () => action.run(async () => { await command("agents/undrain", { name }); });
+  return html`${action.message}
+    <button class="quiet" onClick=${agent.draining ? undrain : showForm} title=${shell(`raftos node ${agent.draining ? "undrain" : "drain"}`, name)}>${agent.draining ? "Undrain" : "Drain"}</button>`;
+}
+
+/** It stays open until the member has accepted the reason. */
+function DrainForm({ name, close }) {
+  const action = useAction();
+  const drain = async ({ reason }) => {
+    await command("agents/drain", reason.trim() ? { name, reason } : { name });
+    close();
   };
-  return html`${problem && html`<span class="problem">${problem}</span>`}
-    <button class="quiet" onClick=${go} title=${shell(`raftos node ${agent.draining ? "undrain" : "drain"}`, name)}>${agent.draining ? "Undrain" : "Drain"}</button>`;
+  return html`
+    <${Form} title=${`Drain ${name}?`} button=${`Drain ${name}`} action=${action} submit=${drain}>
+      <p>It gets no new tasks, and its service instances move to other nodes.</p>
+      <${Field} label="Reason (optional)" name="reason" autofocus />
+      ${action.message}
+      <p><button type="button" class="quiet" onClick=${close}>Cancel</button></p>
+    <//>`;
 }

@@ -1,15 +1,23 @@
 // The answer to "is all well?", in words first; then who carries what; then what happened.
 
-import { leaderChanges, merged, withoutRepeatedStates } from "../activity.js";
+import { leaderChanges, merged, outages, unrecordedOutages, withoutRepeatedStates } from "../activity.js";
 import { Command, Empty, Icon, Loading, ago, bytes, date, html, number, percent, shell, to, useInView, useState } from "../lib.js";
-import { command, feed, history, may, status, useAnswer } from "../live.js";
+import { command, feed, history, isConfirmed, may, status, trouble, useAnswer } from "../live.js";
 import { Figure, Lane, Pointer, Spark, processor, shares, span } from "../lanes.js";
 import { Attention, alarmsOf } from "./attention.js";
 import { TaskSummary } from "./tasks.js";
 
 const FEW = 12; // More nodes have lower rows.
 
+/** The cluster's state in words; null before the first status. */
 export function verdict(now) {
+  if (trouble.value) {
+    return {
+      level: "bad", title: "Cluster state unknown",
+      text: `${trouble.value}. What this page shows may be out of date. Check the members with raftos status; the page reconnects automatically.`,
+    };
+  }
+  if (!now) return null;
   const voters = now.nodes.filter((node) => node.role === "leader" || node.role === "follower");
   const up = voters.filter((node) => node.state === "alive"), majority = Math.floor(voters.length / 2) + 1, spare = up.length - majority;
   const silent = now.nodes.filter((node) => node.state !== "alive" && node.state !== "removed").map((node) => node.name);
@@ -33,16 +41,19 @@ export function verdict(now) {
     const count = drained === now.nodes.length ? "Every node is" : drained === 1 ? "1 node is" : `${drained} nodes are`;
     return { level: "warn", title: `${count} drained`, text: "The cluster is available, but no task starts on a drained node." };
   }
+  if (!isConfirmed.value) return { level: "warn", title: "Partly unknown", text: "The members are up, but the state of services and tasks is not confirmed." };
   const may_fail = spare === 0 ? "No fault tolerance: add members." : `Any ${spare === 1 ? "one" : spare} may fail without losing quorum.`;
   return { level: "ok", title: "Cluster healthy", text: `${up.length} of ${voters.length} members are up. ${may_fail}` };
 }
 
 export function Overview() {
   const now = status.value;
-  if (!now) return html`<${Loading} />`;
   const is = verdict(now);
+  if (!is) return html`<${Loading} />`;
+  const heading = html`<div class=${`verdict ${is.level}`} role="status"><span class="lamp"></span><div><h1>${is.title}</h1><p>${is.text}</p></div></div>`;
+  if (!now) return heading;
   return html`
-    <div class=${`verdict ${is.level}`} role="status"><span class="lamp"></span><div><h1>${is.title}</h1><p>${is.text}</p></div></div>
+    ${heading}
     <${Attention} isHeadingOk=${is.level === "ok"} />
     <${TaskSummary} />
     <${Figures} />
@@ -58,7 +69,7 @@ function Figures() {
     return there.reduce((sum, lane) => sum + lane[figure][at], 0) / (there.length || 1);
   });
   const tile = (label, values, write, most) => html`
-    <section class="tile"><h2>${label}</h2><p class="figure">${write(values.at(-1))}</p><${Spark} values=${values} most=${most} label=${`${label}, the last minutes`} /></section>`;
+    <section class="tile"><h2>${label}</h2><p class="figure">${trouble.value ? "–" : write(values.at(-1))}</p><${Spark} values=${values} most=${most} label=${`${label}, the last minutes`} /></section>`;
   return html`
     <div class="tiles">
       ${tile("Committed entries", entries, (value) => html`${value == null ? "–" : number(Math.round(value))}<small>/s</small>`)}
@@ -68,7 +79,7 @@ function Figures() {
     </div>`;
 }
 
-export const STATES = { alive: "", unreachable: "unreachable", down: "down", joining: "joining", removed: "removed" };
+export const STATES = { alive: "", unknown: "unknown", unreachable: "unreachable", down: "down", joining: "joining", removed: "removed" };
 const roleOf = (node) => (node.role === "none" ? "" : node.role);
 
 const { compare } = new Intl.Collator("en", { numeric: true });
@@ -103,7 +114,7 @@ function Row({ node, many }) {
     <li ref=${box} class=${node.state}>
       <div class="who">
         <a href=${to("nodes", node.name)}>${node.name}</a>
-        ${node.role === "leader" && html`<span class="crown"><${Icon} name="crown" label="leader" /></span>`}
+        ${node.role === "leader" && node.state !== "unknown" && html`<span class="crown"><${Icon} name="crown" label="leader" /></span>`}
         <small>${STATES[node.state] || roleOf(node)}${node.leaving && ", leaving"}${!many && html`<${Lead} node=${node} />`}</small>
       </div>
       ${(isSeen || !many) && html`
@@ -151,6 +162,7 @@ const SENTENCES = {
   "chat.redacted": (event) => html`a message in ${room(event)} redacted`,
   "chat.created": (event) => html`room ${room(event)} opened`,
   "members.marked": (event) => html`<b>${named(event)}</b> ${event.state === "down" ? "went down" : "is back"}`,
+  "members.silent": (event) => html`<b>${event.name}</b> ${event.state === "down" ? "stopped responding" : "responds again"}`,
   "leader.changed": (event) => html`<b>${event.name}</b> became the leader`,
   "kv.locked": (event) => many(event, html`lock <b>${event.name}</b> taken`, (count) => `${count} locks acquired`),
   "kv.unlocked": (event) => many(event, html`lock <b>${event.name}</b> ${event.expired ? "expired" : "released"}`, (count) => `${count} locks released`),
@@ -160,10 +172,26 @@ const SENTENCES = {
   "files.removed": (event) => many(event, html`<b>${event.path}</b> deleted`, (count) => html`${count} files deleted, last <b>${event.path}</b>`),
   "quota.changed": (event) => html`quota <b>${event.name}</b> set to ${number(event.most)}`,
   "members.removed": (event) => html`<b>${event.name}</b> was removed`,
-  "members.registered": (event) => html`<b>${event.name}</b> joined`,
+  "members.registered": (event) => html`<b>${event.name}</b> ${event.is_restart ? "restarted" : "joined"}`,
   "agents.registered": (event) => html`<b>${event.name}</b> runs tasks`,
   "agents.marked": (event) => html`<b>${event.name}</b> ${event.state === "alive" ? "is back" : "went down"}`,
-  "agents.drained": (event) => html`<b>${event.name}</b> was ${event.draining ? "drained" : "undrained"}`,
+  "agents.drained": (event) => html`<b>${event.name}</b> was ${event.draining ? "drained" : "undrained"}${event.by && ` by ${event.by}`}${event.reason && `: ${event.reason}`}`,
+  "agents.forgotten": (event) => html`agent <b>${event.name}</b> was removed`,
+  "secrets.written": (event) => html`secret <b>${event.name}</b> written`,
+  "secrets.removed": (event) => html`secret <b>${event.name}</b> deleted`,
+  "triggers.changed": (event) => html`trigger ${object("triggers", event)} fired, changed or was removed`,
+  "sessions.extended": (event) => html`session ${task(event)} extended`,
+  "chat.archived": (event) => html`room ${room(event)} archived`,
+  "chat.reopened": (event) => html`room ${room(event)} reopened`,
+  "chat.changed": (event) => html`retention of ${room(event)} changed`,
+  "chat.trimmed": (event) => html`old messages in ${room(event)} expired`,
+  "chat.deleted": (event) => html`room <b>${event.room}</b> deleted`,
+  "ledger.changed": (event) => html`account ${object("accounts", event)} changed`,
+  "usage.budget_changed": (event) => html`account <b>${event.account}</b> ${event.exhausted ? "has no funds left" : "has funds again"}`,
+  "replicated.appended": (event) => html`object <b>${event.name}</b> changed`,
+  "replicated.sealed": (event) => html`object <b>${event.name}</b> sealed`,
+  "replicated.reset": (event) => html`object <b>${event.name}</b> created, rewound or deleted`,
+  "cluster.resumed": (event) => `a ${event.name} continued from revision ${event.after}`,
   "tasks.submitted": (event) => many(event, html`task ${task(event)} submitted`, (count) => html`${count} submissions of tasks, last ${task(event)}`),
   "tasks.assigned": (event) => many(event, html`task ${task(event)} goes to <b>${event.node}</b>`, (count) => html`${count} tasks placed, last ${task(event)} on <b>${event.node}</b>`),
   "tasks.started": (event) => many(event, html`task ${task(event)} runs on <b>${event.node}</b>`, (count) => html`${count} tasks started, last ${task(event)}`),
@@ -174,7 +202,7 @@ const SENTENCES = {
   "services.changed": (event) => many(event, html`service ${object("services", event)} changed`, (count) => html`service ${object("services", event)} changed ${count} times`),
   "cluster.enabled": (event) => `feature level ${event.level} enabled`,
 };
-const ICONS = { kv: "keys", chat: "chat", leader: "crown", members: "nodes", agents: "nodes", tasks: "tasks", files: "files", services: "services", triggers: "triggers" };
+const ICONS = { kv: "keys", chat: "chat", leader: "crown", members: "nodes", agents: "nodes", tasks: "tasks", files: "files", services: "services", triggers: "triggers", secrets: "secrets" };
 
 const sentenceOf = (event) => SENTENCES[event.type]?.(event) ?? `${event.type.replace(".", ": ").replaceAll("_", " ")} ${event.name ?? ""}`;
 
@@ -195,7 +223,9 @@ export const Line = ({ event }) => html`
   </li>`;
 
 function Activity() {
-  const lines = merged(withoutRepeatedStates(feed.value, status.value.nodes), leaderChanges(history.value)).slice(-10).reverse();
+  const { nodes } = status.value;
+  const observed = [...leaderChanges(history.value), ...unrecordedOutages(outages(history.value), feed.value, nodes)];
+  const lines = merged(withoutRepeatedStates(feed.value, nodes), observed).slice(-10).reverse();
   return html`
     <section class="card">
       <header><h2>Activity</h2><a class="quiet" href="#/events">All events</a></header>

@@ -1,7 +1,7 @@
 // Services: instances, health, definition, rollout progress and scaling.
 
 import { Back, Command, Empty, Said, Split, amount, bytes, clock, html, percent, shell, to, typed, useState } from "../lib.js";
-import { command, may, useAnswer } from "../live.js";
+import { command, isConfirmed, may, useAnswer } from "../live.js";
 import { LogOfTasks } from "../log.js";
 import { Table } from "../table.js";
 import { Unconfirmed, useLostInstances } from "./unconfirmed.js";
@@ -10,7 +10,8 @@ const MARKS = {
   healthy: "succeeded", updating: "running", starting: "running", stopping: "running", stopped: "cancelled",
   degraded: "failed", suspended: "failed", unhealthy: "failed", unreachable: "failed",
 };
-const Mark = ({ state }) => html`<i class=${`state ${MARKS[state] ?? ""}`}></i>`;
+const Mark = ({ state }) => isConfirmed.value && html`<i class=${`state ${MARKS[state] ?? ""}`}></i>`;
+const confirmed = (text) => (isConfirmed.value ? text : "unknown");
 const endpoint = ({ address, port }) => (!port ? address : address.includes(":") ? `[${address}]:${port}` : `${address}:${port}`);
 const words = (name) => name.replaceAll("_", " ");
 // A node that goes down changes the health of its instances without an event of their service.
@@ -24,6 +25,12 @@ function valueText(field, value) {
   return Array.isArray(value) ? typed(value) : String(value);
 }
 
+function summaryOf({ state, healthy, desired, total }, lost) {
+  if (state === "stopped" && lost.length) return "stopped, may still run";
+  if (["stopping", "removing"].includes(state)) return `${state}, ${total} left`;
+  return `${state}, ${healthy}/${desired}`;
+}
+
 export function Services({ rest: [chosen] }) {
   const { answer, problem } = useAnswer("services/list", {}, TOPICS), lost = useLostInstances();
   const lostOf = (name) => lost.filter((task) => task.name === name);
@@ -34,7 +41,7 @@ export function Services({ rest: [chosen] }) {
       ${answer && !answer.items.length && html`<${Empty} title="No services yet"><${Command}>raftos service run --help<//><//>`}
       <ul class="rows">${answer?.items.map((each) => html`
         <li key=${each.name}><a href=${to("services", each.name)} aria-current=${chosen === each.name}>
-          <span><${Mark} state=${each.state} /> <b>${each.name}</b></span><small>${each.state}, ${each.state === "stopped" && lostOf(each.name).length ? "may still run" : `${each.healthy}/${each.desired}`}</small></a></li>`)}</ul>
+          <span><${Mark} state=${each.state} /> <b>${each.name}</b></span><small>${confirmed(summaryOf(each, lostOf(each.name)))}</small></a></li>`)}</ul>
     </section>`;
   const pane = html`<section class="card pane">${chosen ? html`<${Service} key=${chosen} name=${chosen} lost=${lostOf(chosen)} />` : html`<${Empty} title="Choose a service" />`}</section>`;
   return html`<${Split} chosen=${Boolean(chosen)} list=${list} pane=${pane} />`;
@@ -42,20 +49,29 @@ export function Services({ rest: [chosen] }) {
 
 function Service({ name, lost }) {
   const { answer: service, problem } = useAnswer("services/show", { name }, TOPICS), [said, say] = useState();
-  const send = (verb, fields, ok) => command(`services/${verb}`, { name, ...fields }).then(() => say({ ok }), (error) => say({ bad: error.message }));
+  const [showsDefinition, showDefinition] = useState(false);
+  // The service's own state shows the progress. A message would outlast it.
+  const send = async (verb, fields) => {
+    say();
+    try {
+      await command(`services/${verb}`, { name, ...fields });
+      showDefinition(false);
+    } catch (error) {
+      say({ bad: error.message });
+    }
+  };
   const scale = (event) => {
     event.preventDefault();
     const replicas = event.target.replicas.valueAsNumber;
     if (replicas < service.desired && !confirm(`Scale ${name} down from ${service.desired} to ${replicas}?`)) return;
-    send("scale", { replicas }, `Scaled to ${replicas}.`);
+    send("scale", { replicas });
   };
-  const rollBack = () => confirm(`Roll ${name} back to its last healthy version?`) && send("rollback", {}, "Rollback started.");
+  const rollBack = () => confirm(`Roll ${name} back to its last healthy version?`) && send("rollback");
   const restart = () => {
     if (service.settings.mode === "replicas" && service.settings.replicas === 0) say({ bad: `${name} has 0 replicas, so a restart would start nothing. Scale it up instead.` });
-    else if (confirm(`Replace all instances of ${name}?`)) send("restart", {}, "Restart started.");
+    else if (confirm(`Replace all instances of ${name}?`)) send("restart");
   };
-  const stop = () => confirm(`Stop all instances of ${name}?`) && send("stop", {}, "Stopping. Restart starts it again.");
-  const [showsDefinition, showDefinition] = useState(false);
+  const stop = () => confirm(`Stop all instances of ${name}?`) && send("stop");
   const mayChange = service && !problem && may("user");
   return html`
     <header><${Back} page="services" /><h2>${name}</h2><span class="grow"></span>
@@ -97,8 +113,8 @@ function Details({ service, lost }) {
   const used = new Map(stats.problem ? [] : stats.answer?.items.map((each) => [each.id, each]));
   const { rollout, failure, settings: { autoscale, mode, routes } } = service;
   const facts = {
-    State: service.state === "stopped" && lost.length ? "stopped, not confirmed" : service.state,
-    Healthy: `${service.healthy} of ${service.desired}`,
+    State: confirmed(service.state === "stopped" && lost.length ? "stopped, not confirmed" : service.state),
+    Healthy: confirmed(`${service.healthy} of ${service.desired}`),
     Scaling: autoscale ? `${autoscale.min} to ${autoscale.max}, at ${autoscale.cpu_percent}% CPU` : mode === "replicas" ? "manual" : words(mode),
     Owner: service.owner,
     Routes: routes.map(({ host, path }) => host + path).join(", ") || "none",
@@ -111,7 +127,7 @@ function Details({ service, lost }) {
     Version: (each) => each.version,
     CPU: ({ id }) => percent(used.get(id)?.cpu_percent),
     Memory: ({ id }) => bytes(used.get(id)?.memory_bytes),
-    State: (each) => html`<${Mark} state=${each.state} /> ${each.state}${each.detail && `: ${each.detail}`}`,
+    State: (each) => html`<${Mark} state=${each.state} /> ${confirmed(each.state + (each.detail && `: ${each.detail}`))}`,
   };
   const logs = new Map([
     ...(failure && service.state !== "healthy" ? [[failure.task, `Output of ${failure.task}, the last failure`]] : []),
@@ -127,6 +143,7 @@ function Details({ service, lost }) {
       ${rollout.reason && html`<p class="problem">Version ${rollout.version} ${words(rollout.state)}: ${rollout.reason}</p>`}
       ${failure && html`<p class="hint">Last failure, ${failure.count} in a row: ${failure.reason}. <a href=${to("tasks", failure.task)}><u>Output</u></a></p>`}
       ${service.outdated_secrets?.length > 0 && html`<p class="hint">Changed since an instance started: ${service.outdated_secrets.join(", ")}. Restart the service to use the new secrets.</p>`}
+      ${isConfirmed.value && service.state === "stopped" && service.settings.replicas > 0 && html`<p class="hint">Restart starts it again.</p>`}
       ${service.state === "stopped" && service.before_task && html`<p class="hint">Its --before command continues, as task <a href=${to("tasks", service.before_task)}>${service.before_task}</a>.</p>`}
       ${service.waits_for && html`<p class="hint">Waiting for: ${service.waits_for}</p>`}
       ${service.instances.length > 0 && html`<${Table} caption="Instances" columns=${instanceColumns} items=${service.instances} />`}

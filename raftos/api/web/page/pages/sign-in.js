@@ -30,6 +30,12 @@ export const linkProblem = (error) =>
     ? "This link was already used or has expired: run the command again, or sign in."
     : unavailable(error, "the link cannot sign you in");
 
+/** The message for a failover that did not pass the login on. */
+export const failoverProblem = (error) =>
+  error.status === 401
+    ? "The dashboard moved here because its member failed, but its login has expired or ended. Sign in again."
+    : unavailable(error, "it cannot take over your login from the member that failed");
+
 const OutageNotice = () => html`
   <div class="alarm" role="status">
     <p>

@@ -2,7 +2,7 @@
 
 import { Editor, Field, Form, Remove, RoleField, entriesOf, useAction } from "../form.js";
 import { html, to } from "../lib.js";
-import { command, useAnswer } from "../live.js";
+import { command, me, signInProblem, useAnswer } from "../live.js";
 import { ResultTable } from "../table.js";
 import { operatorNote, policiesText, withheldNote } from "./access-notes.js";
 
@@ -56,18 +56,23 @@ function UserForm({ chosen, action, base, shown, conflict, onInput }) {
     const wanted = entriesOf(values.policies, ",");
     const isChanged =
       Boolean(password) && !(await command("access/check_password", { name, password })).is_current;
+    const { hash = null, warning } = isChanged ? await command("access/hash_password", { password }) : {};
     const user = {
       name,
       role,
-      password: isChanged ? (await command("access/hash_password", { password })).hash : null,
+      password: hash,
       policies: wanted.join() === (base?.policies ?? []).join() ? undefined : wanted,
       logout: logout || isChanged ? true : undefined,
     };
+    const isOwn = me.value?.principal === `user:${name}`;
     const saved = await command("access/put_user", { ...user, expect: base });
+    const weakness = warning && `Warning: ${warning}.`;
+    if (isOwn && isChanged)
+      signInProblem.value = `Your password was changed, which ended your logins. Sign in with the new one. ${weakness ?? ""}`;
     const withheld = await withheldNote(name);
     location.hash = to("users");
     const disabled = saved.is_disabled && `${name} stays disabled until you run raftos user enable.`;
-    return [`Saved the user ${name}.`, operatorNote(role, wanted), withheld, disabled];
+    return [`Saved the user ${name}.`, weakness, operatorNote(role, wanted), withheld, disabled];
   };
   return html`
     <${Form} title=${shown ? `Change ${chosen}` : "New user"} button="Save" action=${action} submit=${save} onInput=${onInput}>
