@@ -158,6 +158,7 @@ def test_password_login_returns_a_token_with_the_users_role(tmp_path: Path) -> N
         assert me == {
             "teams": [],
             "principal": "user:ann",
+            "sign_in": "",
             "works_as": "",
             "name": "ann",
             "role": "operator",
