@@ -3,7 +3,7 @@
 1. **Host** must name this listener's host, which defeats DNS rebinding to 127.0.0.1. Its port may differ,
    as through an SSH tunnel. With TLS any name is accepted: load balancers and tunnels use their own names,
    and a rebinding page has no certificate for its name.
-2. **Origin**, when a browser sends one, must match Host, including its port.
+2. **Origin**, when a browser sends one, must match Host, including its port. Opening the dashboard is exempt.
 
 After these checks, the credential in **Authorization** identifies the client (`member/auth/credentials.py`);
 browsers add a cookie (`cookies.py`). `Member.allow` then authorizes the request.
@@ -28,14 +28,14 @@ class Gate:
         self._names = {name.encode() for name in names}
         self.tls = tls
 
-    def admit(self, request: Request) -> None:
+    def admit(self, request: Request, *, from_any_origin: bool = False) -> None:
         """Raise Denied if the request has a foreign Host or Origin header."""
         headers = request.headers
         host = headers.get(b"host", b"").lower()
         if not self.tls and _PORT.sub(b"", host) not in self._names:
             raise Denied("the Host header does not name this member's API; use its endpoint as the address")
         own_origin = (b"https://" if self.tls else b"http://") + host
-        if b"origin" in headers and headers[b"origin"].lower() != own_origin:
+        if not from_any_origin and b"origin" in headers and headers[b"origin"].lower() != own_origin:
             raise Denied("cross-origin requests are not allowed")
 
 

@@ -81,9 +81,9 @@ def test_logins_are_told_from_their_token(tab, home, tmp_path):
     check_layouts(tab, tmp_path / "tokens")
 
 
-def test_grants_on_one_line_are_separate(tab):
+def test_each_line_is_one_grant(tab):
     visit(tab, "policies")
-    send(tab, "Save", name="line", write="files:/a, kv:a/, tasks\nkv:x, y")
+    send(tab, "Save", name="line", write="files:/a\n kv:a/\n\ntasks\nkv:x, y")
     expect(tab.get_by_role("status")).to_contain_text("Saved")
     assert stored(tab, "policies", "line")["write"] == ["files:/a", "kv:a/", "tasks", "kv:x, y"]
 

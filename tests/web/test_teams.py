@@ -1,5 +1,7 @@
 """Teams in the dashboard: who manages one, and what its members and former members are shown and offered."""
 
+from urllib.parse import urljoin
+
 import pytest
 from playwright.sync_api import expect
 
@@ -113,3 +115,21 @@ def test_open_key_loses_save_with_its_write_grant(tab, open_as):
     call(tab, "command", "access/set_policy", name="only-keys", read=["kv:app/"])
     expect(button(page, "Save")).to_have_count(0)
     expect(page.get_by_label("Value")).to_have_value("unsaved")
+
+
+def test_owner_creates_a_token_for_the_team(tab, open_as, tmp_path):
+    add_team(tab, "tokened", {"olga": "owner"})
+    page = open_as("olga", "tokens")
+    page.locator("[name=name]").fill("ci")
+    page.locator("[name=team]").select_option("tokened")
+    expect(page.locator("[name=role] option")).to_have_text(["viewer", "user"])
+    check_layouts(page, tmp_path / "token")
+    press(page, "Create")
+    token = page.get_by_label("The new token").input_value()
+    whoami = page.request.get(urljoin(tab.url, "/v1/whoami"), headers={"Authorization": f"Bearer {token}"})
+    assert whoami.json()["works_as"] == "tokened"
+    visit(tab, "tokens")
+    expect(tab.get_by_role("row", name="tokened--ci")).to_contain_text("only the team tokened")
+    visit(page, "teams/tokened")
+    press(page, "Revoke tokened--ci")
+    expect(page.get_by_role("row", name="tokened--ci")).to_have_count(0)

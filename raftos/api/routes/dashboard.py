@@ -4,12 +4,16 @@ The policy forbids inline scripts, scripts from other origins and scripts built 
 so text in keys, names and messages cannot execute. It allows connections to the other members, because the
 dashboard fails over to them.
 
-Only the files in the dashboard's directory are served. They are cached compressed, about 120 kB in total.
+A page that fails over posts its drafts to `/`, so that they are in no URL. The member only returns them in
+the page: it needs no login, stores nothing, and accepts any origin, as it does for a link.
+
+Only the files in the dashboard's directory are served. They are cached compressed, about 150 kB in total.
 """
 
 from __future__ import annotations
 
 import gzip
+import re
 from functools import cache, partial
 from pathlib import Path
 
@@ -17,6 +21,7 @@ from raftos.api.http.connection import Request
 from raftos.api.http.responses import Response
 from raftos.api.routes.domains import Handler
 from raftos.api.routes.swagger import FOLDER, compressed_response
+from raftos.errors import InvalidInput
 from raftos.member.member import Member
 
 PAGE = FOLDER / "page"
@@ -35,14 +40,25 @@ FILES = {
 
 _POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; "
-    "connect-src 'self'{others}; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+    "connect-src 'self'{others}; base-uri 'none'; form-action{targets}; frame-ancestors 'none'; "
     "require-trusted-types-for 'script'; trusted-types 'none'"
 )
+_POSTED = re.compile(rb"kept=([A-Za-z0-9%._~!*'()-]+)\r\n")
+"""A `text/plain` form with a result of `encodeURIComponent`, which is safe between double quotes in HTML."""
+
+
+def is_failover(request: Request) -> bool:
+    """Whether a request opens the dashboard with the drafts of another member's page."""
+    return request.method == "POST" and request.path == "/"
 
 
 def routes(member: Member) -> dict[str, dict[str, Handler]]:
     """Return the dashboard's routes: path -> method -> handler."""
-    return {path: {"GET": partial(_serve_file, member, file)} for path, file in FILES.items()}
+    handlers: dict[str, dict[str, Handler]] = {
+        path: {"GET": partial(_serve_file, member, file)} for path, file in FILES.items()
+    }
+    handlers["/"]["POST"] = partial(_serve_with_drafts, member)
+    return handlers
 
 
 @cache
@@ -52,11 +68,25 @@ def _compressed(file: Path) -> bytes:
 
 async def _serve_file(member: Member, file: Path, request: Request) -> Response:
     response = compressed_response(request, _compressed(file), TYPES[file.suffix])
-    others = "".join(f" {endpoint}" for endpoint in _endpoints(member))
-    response.headers += (
-        f"Content-Security-Policy: {_POLICY.format(others=others)}\r\nReferrer-Policy: no-referrer\r\n"
-    )
+    response.headers += _security_headers(member)
     return response
+
+
+async def _serve_with_drafts(member: Member, request: Request) -> Response:
+    posted = _POSTED.fullmatch(request.body)
+    if posted is None:
+        raise InvalidInput("only a dashboard that fails over posts to /; the API is under /v1/")
+    page = gzip.decompress(_compressed(FILES["/"]))
+    drafts = b'<meta name="kept" content="' + posted[1] + b'">'
+    return Response(
+        200, page.replace(b"</head>", drafts + b"</head>"), TYPES[".html"], _security_headers(member)
+    )
+
+
+def _security_headers(member: Member) -> str:
+    others = "".join(f" {endpoint}" for endpoint in _endpoints(member))
+    policy = _POLICY.format(others=others, targets=others or " 'none'")
+    return f"Content-Security-Policy: {policy}\r\nReferrer-Policy: no-referrer\r\n"
 
 
 def _endpoints(member: Member) -> list[str]:

@@ -14,7 +14,7 @@ from raftos.member.health.load_history import LEADS, Row
 from raftos.rpc.history import MAX_SAMPLES
 from tests.unit.api.harness import Api, run
 
-MAX_BYTES = 140_000
+MAX_BYTES = 160_000
 
 
 def test_dashboard_is_small_open_and_self_contained(tmp_path: Path) -> None:
@@ -31,6 +31,22 @@ def test_dashboard_is_small_open_and_self_contained(tmp_path: Path) -> None:
             assert not re.findall(r'(?:src|href|from|import)[ =(]*"(?:https?:)?//', text), path
             size_bytes += len(found.body)
         assert size_bytes < MAX_BYTES
+
+    run(tmp_path, scenario)
+
+
+def test_posted_drafts_are_returned_only_as_an_attribute(tmp_path: Path) -> None:
+
+    async def scenario(api: Api) -> None:
+        headers = {"authorization": None, "origin": "null", "content-type": "text/plain"}
+        page = await api.request("POST", "/", b"kept=%7B%22a%22%7D\r\n", headers)
+        assert b'<meta name="kept" content="%7B%22a%22%7D"></head>' in page.body
+        assert "script-src 'self'" in page.headers["content-security-policy"]
+        assert page.headers["cache-control"] == "no-store"
+        for body in (b'kept="><b>\r\n', b"kept=a&amp;\r\n", b""):
+            assert (await api.request("POST", "/", body, headers)).status == 400
+        assert (await api.request("POST", "/", b"kept=a\r\n", headers | {"host": "other"})).status == 403
+        assert (await api.request("POST", "/v1/login", b"{}", headers)).status == 403
 
     run(tmp_path, scenario)
 

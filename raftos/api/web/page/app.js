@@ -4,6 +4,7 @@ import { Icon, html, render, signal, useEffect } from "./lib.js";
 import { isConfirmed, isPartlyUnknown, may, me, signInProblem, signOut, start, status, streaming, trouble, useCode, useCodeWithKept, via } from "./live.js";
 import { losses, pageResets } from "./access.js";
 import { followTasks } from "./lanes.js";
+import { takePassedKept } from "./kept.js";
 import { Palette } from "./palette.js";
 import { allowLeaving, confirmLeaving } from "./unsaved.js";
 import { Chat } from "./pages/chat.js";
@@ -144,7 +145,8 @@ function followAddress() {
 for (const type of ["hashchange", "popstate"]) addEventListener(type, followAddress);
 
 // `#enter=CODE/place`: signed in by a terminal, or by the page of another member. The code is good once.
-const [, code, keptValues, wanted] = location.hash.match(/^#enter=([^/&]*)(?:&kept=([^/]*))?(.*)$/) ?? [];
+const [, code, keptInAddress, wanted] = location.hash.match(/^#enter=([^/&]*)(?:&kept=([^/]*))?(.*)$/) ?? [];
+const keptValues = takePassedKept() ?? keptInAddress; // The latter comes from an older member, during a rolling upgrade.
 const resumed = new URLSearchParams(location.search).get("resume");
 if (code !== undefined) {
   window.history.replaceState(null, "", `${location.pathname}#${wanted || "/overview"}`);

@@ -53,14 +53,18 @@ export function Editor({ latest, view: View, ...rest }) {
     setEdited(null);
     setResets(resets + 1);
   };
-  const conflict =
-    JSON.stringify(base) !== JSON.stringify(latest) &&
-    html`
+  const removal = html`
+    <div role="alert">
+      <p class="problem">Another client has removed this, so your edit cannot be saved.</p>
+      <button type="button" class="quiet" onClick=${takeTheirs}>Discard my edit</button>
+    </div>`;
+  const change = html`
     <div role="alert">
       <p class="problem">Another client has changed this, as the table shows. Your edit is still here.</p>
       <button type="button" class="quiet" onClick=${takeTheirs}>Take theirs</button>
       <button type="button" class="quiet" onClick=${() => setEdited({ base: latest, shown })}>Keep mine</button>
     </div>`;
+  const conflict = JSON.stringify(base) !== JSON.stringify(latest) && (latest ? change : removal);
   const onInput = () => latest && setEdited({ base, shown });
   return html`<${View} key=${JSON.stringify([resets, shown])} base=${base} shown=${shown} onInput=${onInput}
     conflict=${conflict} ...${rest} />`;
@@ -80,10 +84,10 @@ export const Select = ({ label, value, set, options }) => html`
   </select>`;
 
 /** A form's field for one of the texts `options`. */
-export const Choice = ({ label, name, options, initial, hint }) => html`
+export const Choice = ({ label, name, options, initial, hint, onChange }) => html`
   <label>
     <span>${label}</span>
-    <select name=${name}>
+    <select name=${name} onChange=${onChange}>
       ${options.map((each) => html`<option key=${each} defaultSelected=${each === initial}>${each}</option>`)}
     </select>
     ${hint && html`<small>${hint}</small>`}

@@ -1,13 +1,16 @@
 // Values that survive a reload and a failover, such as drafts and failed uploads.
 //
 // They are stored for each tab, belong to one login name, and are deleted at sign-out. Another member is another
-// origin with its own storage, so a failover passes them in the URL's fragment, which no server receives.
+// origin with its own storage, so a failover posts them to it, and it returns them in its page. They are never in a
+// URL, which the browser's history would record.
 
 import { effect, signal } from "./lib.js";
 
 const STORAGE = "raftos-kept";
-/** Browsers accept URLs of at least 1 MiB. */
-const MAX_FRAGMENT_LENGTH = 900_000;
+/** A member accepts a request of 4 MiB, and browsers store about 5 MB for a tab. */
+const MAX_EXPORT_LENGTH = 3_000_000;
+/** Older members do not accept the values. */
+const POSTED_SINCE_LEVEL = 14;
 
 const declared = new Map();
 let owner = null;
@@ -37,7 +40,7 @@ function save() {
 /**
  * A signal with a JSON value that is kept. Declare it at the top level of a module.
  *
- * Any site can make a link with such values. Unless the link's login code was accepted, they pass through
+ * Any site can open the dashboard with such values. Unless their login code was accepted, they pass through
  * `untrusted`, which must remove whatever would act without the user.
  */
 export function kept(name, initial, untrusted = (value) => value) {
@@ -72,18 +75,47 @@ export function deleteKept() {
   load({}, true);
 }
 
-/** The values as a part of a URL's fragment: empty if there are none, and null if they do not fit. */
-export function exportKept() {
+/** The values as a text: empty if there are none, and null if a member of the feature `level` cannot take them. */
+function exportKept(level) {
   const isInitial = ({ state, initial }) => JSON.stringify(state.peek()) === JSON.stringify(initial);
   if ([...declared.values()].every(isInitial)) return "";
   const text = encodeURIComponent(JSON.stringify(snapshot()));
-  return text.length > MAX_FRAGMENT_LENGTH ? null : text;
+  return text.length > MAX_EXPORT_LENGTH || level < POSTED_SINCE_LEVEL ? null : text;
 }
 
 /** Stops storing at this origin, so that a later visit does not find outdated values. */
-export function leaveKept() {
+function leaveKept() {
   owner = null;
   sessionStorage.removeItem(STORAGE);
+}
+
+export const canPassKept = (level) => exportKept(level) !== null;
+
+/** Opens the dashboard at `url`, on a member of the feature `level`, and passes the values if it can. */
+export function openWithKept(url, level) {
+  const values = exportKept(level);
+  if (values !== null) addEventListener("pagehide", leaveKept);
+  if (!values) {
+    location.replace(url);
+    return;
+  }
+  const form = Object.assign(document.createElement("form"), {
+    method: "post",
+    enctype: "text/plain",
+    action: url,
+  });
+  form.append(
+    Object.assign(document.createElement("input"), { type: "hidden", name: "kept", value: values }),
+  );
+  document.body.append(form);
+  form.submit();
+}
+
+/** What `openWithKept` has passed to this page, for `importKept`. Only the first call returns it. */
+export function takePassedKept() {
+  const element = document.querySelector("meta[name=kept]");
+  element?.remove();
+  return element?.content;
 }
 
 /** Two lists or two maps as one, in which `stored` takes precedence. */
@@ -93,7 +125,7 @@ function joined(stored, received) {
 }
 
 /**
- * Stores the result of `exportKept` for the next `openKept`, together with what an earlier visit of this tab has left.
+ * Stores passed values for the next `openKept`, together with what an earlier visit of this tab has left.
  * `isTrustedOwner(name)` tells whether it is authentic.
  */
 export function importKept(text, isTrustedOwner) {

@@ -11,9 +11,9 @@
 // Reads are stale: they work without a majority. Writes name the version that was seen, so they harm nobody.
 
 import { batch, computed, effect, signal, skew, useEffect, useState } from "./lib.js";
-import { deleteKept, exportKept, importKept, leaveKept, openKept } from "./kept.js";
+import { canPassKept, deleteKept, importKept, openKept, openWithKept } from "./kept.js";
 import { loginFinished, withLoginLock } from "./login-lock.js";
-import { allowLeaving, hasUnsavedWork } from "./unsaved.js";
+import { allowLeaving, consequenceOfLeaving, hasUnsavedWork } from "./unsaved.js";
 
 const TOKEN = "raftos-token";
 /** Its change tells the other tabs of a sign-out. A login that has only expired keeps its drafts. */
@@ -476,11 +476,13 @@ addEventListener("input", ({ target }) => {
   if (target.form && ["text", "textarea"].includes(target.type)) editedFields.add(target);
 });
 
+const levelOf = (endpoint) => status.value.nodes.find((node) => node.endpoint === endpoint)?.level;
+
 /** Asks once before unsaved input is discarded. A form whose input is stored has `data-saved="true"`. */
-function mayLeave(problem) {
+function mayLeave(endpoint, problem) {
   const isUnsaved = (field) => field.isConnected && (field.form.dataset.saved ?? String(!field.value)) === "false";
-  if (exportKept() !== null && !hasUnsavedWork() && ![...editedFields].some(isUnsaved)) return true;
-  staysForInput ||= !confirm(`${via.value} ${problem}. Continue on another member and discard your unsaved input?`);
+  if (canPassKept(levelOf(endpoint)) && !hasUnsavedWork() && ![...editedFields].some(isUnsaved)) return true;
+  staysForInput ||= !confirm(`${via.value} ${problem}. Continue on another member and ${consequenceOfLeaving()}?`);
   if (staysForInput) trouble.value = `${via.value} ${problem}. Copy your unsaved input, then open another page to continue`;
   return !staysForInput;
 }
@@ -509,16 +511,14 @@ async function findOtherMember() {
 }
 
 async function moveTo(endpoint, problem) {
-  if (!running || !mayLeave(problem)) return;
+  if (!running || !mayLeave(endpoint, problem)) return;
   document.body.inert = true; // Later input would not reach the next member.
   if (!(await probe(endpoint))) { // It has failed meanwhile, perhaps while the question was open.
     document.body.inert = false;
     return;
   }
   allowLeaving();
-  const values = exportKept();
-  if (values !== null) addEventListener("pagehide", leaveKept);
-  location.replace(`${endpoint}/?${new URLSearchParams({ resume: signInOf(me.value) })}#enter=${code ?? "none"}${values ? `&kept=${values}` : ""}${location.hash.replace(/^#/, "")}`);
+  openWithKept(`${endpoint}/?${new URLSearchParams({ resume: signInOf(me.value) })}#enter=${code ?? "none"}${location.hash.replace(/^#/, "")}`, levelOf(endpoint));
   if (running) await rest(GONE_MS, running.signal); // Another attempt would cancel a slow navigation.
 }
 

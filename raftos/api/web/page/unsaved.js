@@ -3,16 +3,23 @@
 import { useLayoutEffect } from "./lib.js";
 
 let question = null;
+let loss = null;
 
-/** Asks `text` before the user leaves the component. With null, the user leaves without a question. */
-export function useLeaveQuestion(text) {
+/**
+ * Asks `text` before the user leaves the component. With null, the user leaves without a question.
+ * `consequence` completes a failover's question, "Continue on another member and …?".
+ */
+export function useLeaveQuestion(text, consequence = null) {
   useLayoutEffect(() => {
     question = text;
+    loss = consequence;
     return allowLeaving;
   }, [text]);
 }
 
 export const hasUnsavedWork = () => question !== null;
+
+export const consequenceOfLeaving = () => (hasUnsavedWork() && loss) || "discard your unsaved input";
 
 export const confirmLeaving = () => question === null || confirm(question);
 

@@ -8,10 +8,18 @@ export const operatorNote = (role, policies) =>
   "Operators cannot be restricted: only a policy's secret grants and rate apply.";
 
 /** A principal's policies for a table, which must not suggest that they restrict a role that they do not. */
-export function policiesText(role, text) {
-  if (!text || !["viewer", "user", "operator"].includes(role)) return null;
-  return role === "operator" ? `${text}: only secrets and rate` : text;
+export function policiesText(role, text, teams) {
+  const ofTeams = `the team${teams.length > 1 ? "s" : ""} ${teams.join(", ")}`;
+  if (role === "admin") return "everything";
+  if (role === "operator") return text ? `${text}: only secrets and rate` : "all but secrets";
+  if (!["viewer", "user"].includes(role)) return null;
+  if (!teams.length) return text || "no access";
+  return text ? `${text}, and ${ofTeams}` : `only ${ofTeams}`;
 }
+
+/** The names of the teams, from `access/teams`, that have the user of this name. */
+export const teamsOfUser = (teams, name) =>
+  teams.filter((team) => team.members.some(({ user }) => user === name)).map((team) => team.name);
 
 const listed = (items) =>
   items.map(({ kind, name, is_prefix }) => `${kind}${is_prefix ? ":" : " "}${name}`).join(", ");

@@ -2,8 +2,8 @@
 
 import { useAction } from "../form.js";
 import { kept } from "../kept.js";
-import { html, number } from "../lib.js";
-import { me, query } from "../live.js";
+import { effect, html, number } from "../lib.js";
+import { me, on, query, streaming } from "../live.js";
 import { commandAs, discard, enqueue, outbox, retry } from "./chat-outbox.js";
 
 const MAX_TEXT_BYTES = 65_536;
@@ -26,6 +26,29 @@ function store(draft) {
   if (draft.text || draft.reply_to || draft.sequence) drafts.value = [...drafts.value, draft];
 }
 
+/** Deletes the edit of a message, which holds a copy of its text. */
+export function dropEdit({ room, sequence }) {
+  drafts.value = drafts.value.filter((each) => each.room !== room || each.sequence !== sequence);
+}
+
+async function messageOf({ room, sequence }, consistency) {
+  const page = await query("chat/history", { room, since: sequence - 1, limit: 1, consistency });
+  return page.items.find((message) => message.sequence === sequence);
+}
+
+async function dropRedactedEdits() {
+  for (const draft of drafts.peek().filter((each) => each.sequence)) {
+    const message = await messageOf(draft, "stale").catch(() => null);
+    if (message?.redacted) dropEdit(draft);
+  }
+}
+
+on("chat.redacted", (event) => (event.missed ? dropRedactedEdits() : dropEdit(event)));
+// A page that was closed, hidden or at another member may have missed the event.
+effect(() => {
+  if (streaming.value && me.value) queueMicrotask(dropRedactedEdits);
+});
+
 /** Closes an open edit, and moves to the field. Returns false if the user prefers to keep that edit. */
 function switchDraft(room) {
   const edit = editDraft(room);
@@ -47,13 +70,11 @@ export function startEdit(room, { sequence, text }) {
 async function saveEdit(draft) {
   const { room, sequence, text } = draft;
   const sender = me.value.name;
-  const page = await query("chat/history", {
-    room,
-    since: sequence - 1,
-    limit: 1,
-    consistency: "linearizable",
-  });
-  const current = page.items.find((message) => message.sequence === sequence && !message.redacted);
+  const current = await messageOf(draft, "linearizable");
+  if (current?.redacted) {
+    dropEdit(draft);
+    return;
+  }
   if (current && ![draft.original, text].includes(current.text)) {
     if (editDraft(room)?.sequence === sequence) store({ ...editDraft(room), original: current.text });
     throw new Error(`#${sequence} was changed meanwhile. Save again to replace it.`);

@@ -48,7 +48,7 @@ function useScrolling(view, place, start, found) {
 }
 
 /** It reads a signal, so it renders again only if a property changes. That keeps a busy room responsive. */
-function Row({ message, previous, parent, firstUnread, chosen, isArchived, actionsOf }) {
+function Row({ room, message, previous, parent, firstUnread, chosen, isArchived, actionsOf }) {
   const isFirstUnread = message.sequence === firstUnread;
   const goesOn = !isFirstUnread && continues(message, previous);
   const classes = [goesOn && "goes-on", message.sequence === chosen && "found"].filter(Boolean);
@@ -57,7 +57,7 @@ function Row({ message, previous, parent, firstUnread, chosen, isArchived, actio
       ${isFirstUnread && html`<div class="first-unread">New messages</div>`}
       <small class="number">${message.edited_at && !message.redacted && "edited "}#${message.sequence}</small>
       ${!goesOn && byline(message)}
-      ${body(message, parent)}
+      ${body(message, parent, room)}
       <span class="actions">${actionsOf(message, isArchived)}</span>
     </li>`;
 }
@@ -96,7 +96,7 @@ export function Log({ room, reader, start, marker, place, onJump, onReplaced, ..
     found.loadOlder();
   };
   const row = (message, at) => html`
-    <${Row} key=${message.sequence} message=${message} previous=${items[at - 1]}
+    <${Row} key=${message.sequence} room=${room} message=${message} previous=${items[at - 1]}
       parent=${items[message.reply_to - items[0].sequence]} ...${rowOptions} />`;
   const redacted = items.filter((message) => message.redacted && message.sequence > read).length;
   const unread = last - read - redacted;

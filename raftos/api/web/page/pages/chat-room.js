@@ -4,7 +4,7 @@ import { usePermissions } from "../access.js";
 import { useAction } from "../form.js";
 import { Back, html, to, useState } from "../lib.js";
 import { command, may, me, useAnswer } from "../live.js";
-import { Composer, PendingPosts, startEdit, startReply } from "./chat-composer.js";
+import { Composer, PendingPosts, dropEdit, startEdit, startReply } from "./chat-composer.js";
 import { Log } from "./chat-log.js";
 import { useMarker } from "./chat-marker.js";
 import { commandAs } from "./chat-outbox.js";
@@ -20,7 +20,10 @@ const noActions = () => null;
 function messageActions(room, reader, run) {
   const redact = ({ sequence, sender }) => {
     if (!confirm(`Permanently erase the text of #${sequence}, by ${sender}?`)) return;
-    run(async () => void (await commandAs(reader, "chat/redact", { room, sequence, sender })));
+    run(async () => {
+      await commandAs(reader, "chat/redact", { room, sequence, sender });
+      dropEdit({ room, sequence });
+    });
   };
   return (message, isArchived) => {
     if (message.redacted) return null;
@@ -52,6 +55,22 @@ const ReadOnly = ({ room }) => html`
   <${PendingPosts} room=${room} />
   <p class="hint">You may only read this room.</p>`;
 
+/** Leads to the unread mentions, one after the other. */
+function NextMention({ room, reader, stored, read, onJump }) {
+  const [visited, setVisited] = useState(0);
+  const fields = { room, name: reader, since: Math.max(stored, visited), limit: 1 };
+  const { answer } = useAnswer("chat/mentions", fields, ["chat.posted", "chat.edited", "chat.redacted"]);
+  const sequence = answer?.items[0]?.sequence;
+  const open = () => {
+    setVisited(sequence);
+    onJump(sequence);
+  };
+  return (
+    sequence > Math.max(read, visited) &&
+    html`<p class="unread-bar"><button class="quiet" onClick=${open}>Go to the mention in #${sequence}</button></p>`
+  );
+}
+
 function Conversation({ room, reader, chosen, markers, isArchived, mayWrite, action, onReplaced }) {
   const stored = storedMarker(markers, reader);
   const marker = useMarker(room, reader, stored);
@@ -68,6 +87,7 @@ function Conversation({ room, reader, chosen, markers, isArchived, mayWrite, act
       marker=${may("user") ? marker : null} firstUnread=${firstUnread} chosen=${chosen} actionsOf=${mayWrite ? actionsOf : noActions}
       isArchived=${isArchived} onJump=${jump} onReplaced=${onReplaced} />
     ${may("user") && html`<${EditedMentions} room=${room} reader=${reader} run=${action.run} onJump=${jump} />`}
+    ${may("user") && html`<${NextMention} room=${room} reader=${reader} stored=${stored} read=${marker.read} onJump=${jump} />`}
     ${marker.problem && html`<p class="hint">${marker.problem}</p>`}
     ${action.message}
     ${isArchived && html`<p class="banner">This room is archived and read-only.</p>`}

@@ -13,6 +13,7 @@ import { usePagedSearch } from "./paged-search.js";
 import { useDrop, useUploads } from "./upload-progress.js";
 
 const PAGE = 500, VERSIONS_PAGE = 50;
+const CHANGED = "Nothing was changed, because another client has written a newer version. Check it, and try again.";
 const home = () => `/home/${me.value?.name}`;
 /** The folders of a caller who may read everything. */
 const ownFolders = () => [home(), ...(me.value?.teams ?? []).map(({ team }) => `/${team}`)];
@@ -109,11 +110,11 @@ function File({ path, stat, mayWrite }) {
   };
   const act = (does, fields) => async () => {
     setBusy(true);
-    try { await command(`files/${does}`, { path, ...fields }); setSaid(null); if (does === "remove") location.hash = pageOf(parentOf(path)); } catch (error) { setSaid({ bad: error.message }); }
+    try { await command(`files/${does}`, { path, expect_version: stat.version_id || stat.version, ...fields }); setSaid(null); if (does === "remove") location.hash = pageOf(parentOf(path)); } catch (error) { setSaid({ bad: error.code === "conflict" ? CHANGED : error.message }); }
     setBusy(false);
   };
   const versions = log?.items.slice(0, VERSIONS_PAGE) ?? [];
-  const remove = () => confirm(`Delete ${path}? It can be restored only while its folder retains deleted files.`) && act("remove", { expect_version: stat.version_id || stat.version })();
+  const remove = () => confirm(`Delete ${path}? It can be restored only while its folder retains deleted files.`) && act("remove")();
   const facts = [["Size", bytes(stat.size_bytes)], ["Version", number(stat.version)], ["Written", since(stat.modified_ms)], ["Copies", where ? `on ${where.replicas.join(", ") || "no reachable member"}` : `${stat.copies} wanted`], ["SHA-256", html`<code>${stat.sha256}</code>`]];
   return html`
     <section class=${over ? "card over" : "card"}>
@@ -130,7 +131,7 @@ function File({ path, stat, mayWrite }) {
       <ul class="rows">${versions.map((each) => html`
         <li key=${each.version} class="kept version"><span><b>Version ${each.version}:</b> ${each.deleted ? "deleted" : bytes(each.size_bytes)} ${each.author && `by ${each.author}`}</span><small>${ago(each.modified_ms)}</small>
           ${!each.deleted && html`<button class="quiet" onClick=${fetchIt(each.version)}>Download</button>`}
-          ${!each.deleted && mayWrite && each.version !== stat.version && html`<button class="quiet" disabled=${busy} onClick=${act("restore", { version: each.version })}>Restore</button>`}</li>`)}</ul>
+          ${!each.deleted && mayWrite && each.version !== stat.version && html`<button class="quiet" disabled=${busy} onClick=${act("copy", { to: path, version: each.version })}>Restore</button>`}</li>`)}</ul>
       <${Pager} position=${before} next=${log?.items.length > VERSIONS_PAGE && versions.at(-1).version} set=${setBefore} />
     </section>`;
 }

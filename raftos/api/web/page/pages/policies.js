@@ -9,14 +9,6 @@ const BUILT_IN = ["unrestricted", "personal"];
 const GRANTS =
   "One per line, like kv:PREFIX, files:/PATH, chat:ROOM, secret:PREFIX, service:PREFIX or tasks.";
 
-const KINDS = "kv|etcd|files|chat|secret|service|ledger|trigger";
-/** A pattern may contain commas and spaces, so they separate only before the start of another grant. */
-const BETWEEN_GRANTS = new RegExp(`[,\\s]+(?=(?:${KINDS}):)|\\s*,\\s*(?=(?:tasks|compact)\\s*(?:,|$))`);
-
-/** The grants in a field. Those that are `stored` already stay whole. */
-const grantsOf = (text, stored = []) =>
-  entriesOf(text).flatMap((line) => (stored.includes(line) ? [line] : entriesOf(line, BETWEEN_GRANTS)));
-
 const contentsOf = (policy) =>
   policy ? { read: policy.read, write: policy.write, rate: policy.rate } : null;
 
@@ -58,7 +50,7 @@ export function Policies({ rest: [chosen] }) {
       <header><h1>Policies</h1>${policy && html`<a class="quiet" href=${to("policies")}>New policy</a>`}</header>
       <${ResultTable} found=${policies} columns=${columns} />
       ${action.message}
-      <p class="hint">Attach a policy on the page of its <a href=${to("users")}>user</a>, or when you create a token.</p>
+      <p class="hint">Attach a policy on the page of its <a href=${to("users")}>user</a>, or when you create a <a href=${to("tokens")}>token</a>. Detach it there too.</p>
     </section>
     ${
       policies.answer &&
@@ -69,8 +61,8 @@ export function Policies({ rest: [chosen] }) {
 function PolicyForm({ chosen, action, base, shown, conflict, onInput }) {
   const save = async ({ name = chosen, read, write, rate }) => {
     const contents = {
-      read: grantsOf(read, shown?.read),
-      write: grantsOf(write, shown?.write),
+      read: entriesOf(read),
+      write: entriesOf(write),
       rate: Number(rate) || null,
     };
     await command("access/set_policy", { name, ...contents, expect: base });

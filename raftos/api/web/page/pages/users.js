@@ -4,7 +4,7 @@ import { Editor, Field, Form, Remove, RoleField, entriesOf, useAction } from "..
 import { html, to } from "../lib.js";
 import { command, me, signInProblem, useAnswer } from "../live.js";
 import { ResultTable } from "../table.js";
-import { operatorNote, policiesText, withheldNote } from "./access-notes.js";
+import { operatorNote, policiesText, teamsOfUser, withheldNote } from "./access-notes.js";
 
 const attachedIn = (policies, name) =>
   policies?.items.filter((each) => each.principals.includes(`user:${name}`)).map((each) => each.name) ?? [];
@@ -19,6 +19,8 @@ export function Users({ rest: [chosen] }) {
   const action = useAction();
   const users = useAnswer("access/users", {}, "poll", action.changes);
   const policies = useAnswer("access/policies", {}, "poll", action.changes).answer;
+  const teams = useAnswer("access/teams", {}, "poll", action.changes);
+  const isKnown = policies && (teams.answer || teams.problem); // During a rolling upgrade, there are no teams yet.
   const hasDefault = (name) => policies?.with_default.includes(`user:${name}`);
   const defaultOf = (name) =>
     policies.unconfirmed?.includes(`user:${name}`)
@@ -33,7 +35,12 @@ export function Users({ rest: [chosen] }) {
     Role: (each) => (each.is_disabled ? `${each.role} (disabled)` : each.role),
     Password: (each) => (each.has_password ? "yes" : "no"),
     Policies: ({ name, role }) =>
-      policiesText(role, hasDefault(name) ? defaultOf(name) : attachedIn(policies, name).join(", ")),
+      isKnown &&
+      policiesText(
+        role,
+        hasDefault(name) ? defaultOf(name) : attachedIn(policies, name).join(", "),
+        teamsOfUser(teams.answer?.items ?? [], name),
+      ),
     Action: ({ name }) => html`<${Remove} action=${action} name=${name} remove=${remove(name)}
       question=${`Remove ${name}? This ends the user's logins and cancels the user's tasks.`} />`,
   };
