@@ -7,11 +7,13 @@ every request comes from the page.
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from playwright.sync_api import Locator, Page
 
 NEEDED = "chromium is not installed; on Debian: apt-get install chromium"
@@ -45,6 +47,18 @@ def page(*, width: int = 1280, height: int = 900) -> Iterator[Page]:
         opened = browser.new_context(viewport={"width": width, "height": height}).new_page()
         opened.set_default_timeout(TIMEOUT_MS)
         yield opened
+
+
+def drop(dashboard: Page, paths: Iterable[Path], at: Mapping[str, float] | None = None) -> None:
+    """Drop local files and folders as a file manager does: on a folder's listing, or at a point."""
+    box = at or dashboard.get_by_label("Part of the name").bounding_box()
+    assert box is not None
+    data = {"items": [], "files": [str(path) for path in paths], "dragOperationsMask": 1}
+    session = dashboard.context.new_cdp_session(dashboard)
+    for step in ("dragEnter", "dragOver", "drop"):
+        session.send(
+            "Input.dispatchDragEvent", {"type": step, "x": box["x"] + 5, "y": box["y"] + 5, "data": data}
+        )
 
 
 def authorize(docs: Page, secret: str) -> None:

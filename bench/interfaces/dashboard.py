@@ -2,21 +2,29 @@
 
 Each layout has a small and a large cluster, measured in turns. The time runs from the click on "Tasks" to the
 frame after the rows appear. The tasks fit no node, so they stay pending: open tasks cost the most to count.
+
+Also the time of a dropped folder, from the drop until it is reported as stored, as a ratio to `fs put -r`.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 import sys
 import tempfile
+import time
 from contextlib import ExitStack, closing
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from bench.harness.figures import HEAD, Row, line, machine, median, parse_when_idle
 from bench.harness.raftos_cluster import Raftos
 from raftos import AsyncClient
 from tools import browser
+
+if TYPE_CHECKING:
+    from playwright.sync_api import Page
 
 FEW = 100
 MANY = 10_000
@@ -24,6 +32,8 @@ LAYOUTS = {"single submissions": None, "10 arrays": 10, "100 arrays": 100}
 """The number of arrays that the tasks are divided into."""
 IN_FLIGHT = 100
 KEYS = 10_000, 1_000_000
+DROPPED_FILES = 500
+DROPPED_FILE_BYTES = 2_000
 
 _OPEN = """([clicked, awaited]) => new Promise((done, fail) => {
     setTimeout(() => fail(new Error("the list did not open")), 20000);
@@ -34,6 +44,13 @@ _OPEN = """([clicked, awaited]) => new Promise((done, fail) => {
         requestAnimationFrame(() => setTimeout(() => done(performance.now() - began)));
     }).observe(document.body, { childList: true, subtree: true });
     document.querySelector(clicked).click();
+})"""
+_STORED = """text => new Promise((done, fail) => {
+    setTimeout(() => fail(new Error("the upload did not finish")), 120000);
+    const check = () => document.querySelector(".upload")?.textContent.includes(text) && done();
+    const changes = { childList: true, subtree: true, characterData: true };
+    new MutationObserver(check).observe(document.body, changes);
+    check();
 })"""
 
 
@@ -108,14 +125,67 @@ def measure_keys(rounds: int) -> Row:
     )
 
 
+def new_tree(folder: Path) -> Path:
+    """Create a folder of files with contents that no member has yet."""
+    folder.mkdir()
+    for number in range(DROPPED_FILES):
+        (folder / f"{number:04}").write_bytes(os.urandom(DROPPED_FILE_BYTES))
+    return folder
+
+
+def time_drop_s(page: Page, tree: Path) -> float:
+    began_s = time.perf_counter()
+    browser.drop(page, [tree])
+    # A locator would poll with a backoff of up to 500 ms.
+    page.evaluate(_STORED, f"{DROPPED_FILES} files are stored")
+    return time.perf_counter() - began_s
+
+
+def measure_drop(rounds: int) -> Row:
+    drops_s = []
+    puts_s = []
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        closing(Raftos(Path(folder, "cluster"))) as cluster,
+        browser.page() as page,
+    ):
+        cluster.start()
+        cluster.settle()
+        page.goto(cluster.cli("dashboard", "--print").strip())
+        page.get_by_role("link", name="Files", exact=True).click()
+        for number in range(rounds):
+            page.evaluate("location.hash = '#/tokens'")  # The Files page would react to the command's writes.
+            tree = new_tree(Path(folder, f"put{number}"))
+            began_s = time.perf_counter()
+            cluster.cli("fs", "put", "-r", str(tree), f"/put{number}")
+            puts_s.append(time.perf_counter() - began_s)
+            page.get_by_role("link", name="Files", exact=True).click()
+            page.get_by_role("link", name=f"put{number}").wait_for()
+            drops_s.append(time_drop_s(page, new_tree(Path(folder, f"drop{number}"))))
+    return Row(
+        f"a drop of {DROPPED_FILES} files",
+        median(drops_s),
+        "s",
+        median(puts_s),
+        3,
+        at_most=True,
+        note="peer: fs put -r",
+    )
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=9, help="measurements per cluster")
-    parser.add_argument("--only", choices=("tasks", "keys"))
+    parser.add_argument("--only", choices=("tasks", "keys", "drop"))
     arguments = parse_when_idle(parser)
     print(machine())
-    rows = [measure(layout, arguments.rounds) for layout in LAYOUTS if arguments.only != "keys"]
-    rows += [] if arguments.only == "tasks" else [measure_keys(arguments.rounds)]
+    rows = []
+    if arguments.only in {None, "tasks"}:
+        rows += [measure(layout, arguments.rounds) for layout in LAYOUTS]
+    if arguments.only in {None, "keys"}:
+        rows.append(measure_keys(arguments.rounds))
+    if arguments.only in {None, "drop"}:
+        rows.append(measure_drop(arguments.rounds))
     print(HEAD, *map(line, rows), sep="\n")
     return 0 if all(row.reached for row in rows) else 1
 

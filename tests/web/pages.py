@@ -86,14 +86,7 @@ def answer(page, action, *, accept, meanwhile=lambda: None):
 
 
 def drop(page, *paths, at=None):
-    """Drop local files and folders as a file manager does: on a folder's listing, or at a point."""
-    box = at or page.get_by_label("Part of the name").bounding_box()
-    data = {"items": [], "files": [str(path) for path in paths], "dragOperationsMask": 1}
-    session = page.context.new_cdp_session(page)
-    for step in ("dragEnter", "dragOver", "drop"):
-        session.send(
-            "Input.dispatchDragEvent", {"type": step, "x": box["x"] + 5, "y": box["y"] + 5, "data": data}
-        )
+    browser.drop(page, paths, at)
 
 
 def press(page, name):

@@ -4,11 +4,12 @@
 import { kept } from "../kept.js";
 import { bytes, counted, html, number, useEffect, useRef, useState } from "../lib.js";
 import { useLeaveQuestion } from "../unsaved.js";
-import { INTERRUPTED, Upload, droppedSources } from "./upload.js";
+import { INTERRUPTED } from "./upload-requests.js";
+import { Upload, droppedSources } from "./upload.js";
 
 const isRunning = (upload) => upload.phase !== "finished";
 
-/** This bounds the cost of storing the list after each file. */
+/** This bounds the cost of storing the list at each redraw. */
 const MAX_KEPT = 200;
 
 /** By folder, the `count` of files that are not known to be stored, and the first `failures`. */
@@ -42,7 +43,8 @@ export function useUploads(folder) {
   const uploads = useRef([]);
   const isOpen = useRef(true);
   const [, setChanges] = useState(0);
-  useLeaveQuestion(uploads.current.some(isRunning) ? "An upload is in progress. Leave and stop it?" : null);
+  const question = uploads.current.some(isRunning) ? "An upload is in progress. Leave and stop it?" : null;
+  useLeaveQuestion(question, `stop the upload to ${folder}`);
   useEffect(
     () => () => {
       isOpen.current = false;

@@ -1,15 +1,18 @@
 // Uploads files and dropped folders. A failure is recorded, and the other files continue.
 
 import { number } from "../lib.js";
-import { command, credential, hasLostQuorum } from "../live.js";
-import { contentUrl, under } from "./file-paths.js";
+import { command, hasLostQuorum } from "../live.js";
+import { under } from "./file-paths.js";
+import { NO_QUORUM, bundleEntry, put, putBundle, storedAt, storedAtEach } from "./upload-requests.js";
 
 /** Browsers allow six connections to a member, and the page needs the others to stay current. */
 const PARALLEL = 2;
-/** Well above the 30 s for which a member holds an upload without a quorum. */
-const STALL_MS = 120_000;
-export const INTERRUPTED = "the upload was interrupted";
-const NO_QUORUM = "this member has no quorum";
+/** The limit of `files.put_many`. */
+const MAX_BUNDLED_FILES = 100;
+/** In base64, a full bundle stays below the 4 MiB of a request. */
+const MAX_BUNDLED_FILE_BYTES = 24 * 1024;
+/** Drawing a folder takes longer than storing a small file. */
+const REDRAW_MS = 200;
 
 /** The files and folders of a drop event. Call it before the handler returns, which empties the event. */
 export const droppedSources = ({ dataTransfer }) =>
@@ -30,59 +33,32 @@ async function childrenOf(directory) {
 const fileOf = (source) =>
   source instanceof File ? source : new Promise((resolve, reject) => source.file(resolve, reject));
 
-/** The version and the ETag of the file at `path`, or null. The upload itself explains any rejection. */
-async function storedAt(path, signal) {
-  const response = await fetch(contentUrl(path), {
-    method: "HEAD",
-    headers: credential(),
-    cache: "no-store",
-    signal: AbortSignal.any([signal, AbortSignal.timeout(STALL_MS)]),
-  }).catch(() => Promise.reject(new Error("the member did not respond")));
-  const { headers } = response;
-  if (response.ok) return { version: headers.get("raftos-version"), etag: headers.get("etag") };
-  if (response.status === 503 && headers.get("raftos-quorum") === "lost") throw new Error(NO_QUORUM);
-  return null;
-}
-
 function confirmReplacing(existing) {
   const [{ path, stored }] = existing;
   if (existing.length === 1) return confirm(`${path} exists. Replace version ${stored.version}?`);
   return confirm(`${number(existing.length)} files exist, such as ${path}. Replace them? Cancel skips them.`);
 }
 
-/** Writes the file, unless its path has changed since `stored` was read. `fetch` would report no progress. */
-function put({ path, file, stored }, signal, onProgress) {
-  const request = new XMLHttpRequest();
-  const abort = () => request.abort();
-  let timer = setTimeout(abort, STALL_MS);
-  signal.addEventListener("abort", abort);
-  request.upload.onprogress = ({ loaded }) => {
-    clearTimeout(timer);
-    timer = setTimeout(abort, STALL_MS);
-    onProgress(loaded);
+const inGroups = (items, size) =>
+  Array.from({ length: Math.ceil(items.length / size) }, (_, at) => items.slice(at * size, (at + 1) * size));
+
+/** Runs `action` for each item, a few at a time, until `signal` aborts. */
+async function inParallel(items, signal, action) {
+  const queue = items.values();
+  const work = async () => {
+    for (const item of queue) {
+      if (signal.aborted) return;
+      await action(item);
+    }
   };
-  request.open("PUT", contentUrl(path));
-  request.responseType = "json";
-  const condition = stored ? { "If-Match": stored.etag } : { "If-None-Match": "*" };
-  for (const [name, value] of Object.entries({ ...credential(), ...condition }))
-    request.setRequestHeader(name, value);
-  return new Promise((resolve, reject) => {
-    request.onload = () => {
-      if (request.status < 300) resolve();
-      else if (request.status === 412) reject(new Error("another client changed this file meanwhile"));
-      else reject(new Error(request.response?.error?.message ?? `HTTP status ${request.status}`));
-    };
-    request.onerror = () => reject(new Error("the connection failed, or the file could not be read"));
-    request.onabort = () =>
-      reject(new Error(signal.aborted ? INTERRUPTED : `no progress for ${STALL_MS / 1000} s`));
-    request.send(file);
-  }).finally(() => {
-    clearTimeout(timer);
-    signal.removeEventListener("abort", abort);
-  });
+  await Promise.all(Array.from({ length: PARALLEL }, work));
 }
 
-/** One drop, or one choice of files. It calls `onChange` whenever its public fields have changed. */
+const isSmall = ({ file }) => file.size <= MAX_BUNDLED_FILE_BYTES;
+/** A bundle names the version that it replaces by its id. */
+const fitsBundle = (item) => isSmall(item) && (!item.stored || Boolean(item.stored.id));
+
+/** One drop, or one choice of files. It calls `onChange` at a fixed rate while it runs, and at its end. */
 export class Upload {
   /** "checking", "sending" or "finished". */
   phase = "checking";
@@ -108,17 +84,17 @@ export class Upload {
 
   /** `sources` are Files or FileSystemEntries. */
   async run(folder, sources) {
-    await this.#collect(folder, sources);
-    const files = await this.#check();
-    this.phase = "sending";
-    this.totalBytes = files.reduce((sum, { file }) => sum + file.size, 0);
-    await this.#forEach(files, (item) => this.#send(item));
-    await this.#forEach(this.#emptyFolders, async ({ path }) => {
-      await command("files/mkdir", { path });
-      this.unfinished.delete(path);
-    });
-    this.phase = "finished";
-    this.#onChange();
+    const redrawing = setInterval(this.#onChange, REDRAW_MS);
+    try {
+      const collected = this.#collect(folder, sources);
+      this.#onChange();
+      await collected;
+      await this.#sendAll(await this.#check());
+    } finally {
+      clearInterval(redrawing);
+      this.phase = "finished";
+      this.#onChange();
+    }
   }
 
   stop() {
@@ -147,12 +123,19 @@ export class Upload {
   async #check() {
     const { signal } = this.#stopped;
     const checked = [];
-    await this.#forEach(this.#files, async (item) => {
-      // Without a quorum, the member would hold the request for each further file for 10 s.
-      if (this.failures.at(-1)?.message === NO_QUORUM && (await hasLostQuorum())) throw new Error(NO_QUORUM);
-      const stored = await storedAt(item.path, signal);
+    const accept = (item, stored) => {
       this.checkedCount += 1;
       checked.push({ ...item, stored });
+    };
+    const unchecked = this.#files.filter((item) => !isSmall(item));
+    await inParallel(inGroups(this.#files.filter(isSmall), MAX_BUNDLED_FILES), signal, async (group) => {
+      const found = (await hasLostQuorum()) ? [] : await storedAtEach(group, signal);
+      group.forEach((item, at) => (found[at] === undefined ? unchecked.push(item) : accept(item, found[at])));
+    });
+    await this.#forEach(unchecked, async (item) => {
+      // Without a quorum, the member would hold the request for each further file for 10 s.
+      if (this.failures.at(-1)?.message === NO_QUORUM && (await hasLostQuorum())) throw new Error(NO_QUORUM);
+      accept(item, await storedAt(item.path, signal));
     });
     const existing = checked.filter(({ stored }) => stored);
     if (signal.aborted || !existing.length || confirmReplacing(existing)) return checked;
@@ -161,32 +144,72 @@ export class Upload {
     return checked.filter(({ stored }) => !stored);
   }
 
+  async #sendAll(files) {
+    this.phase = "sending";
+    this.totalBytes = files.reduce((sum, { file }) => sum + file.size, 0);
+    const bundles = inGroups(files.filter(fitsBundle), MAX_BUNDLED_FILES);
+    await inParallel(bundles, this.#stopped.signal, (bundle) => this.#sendBundle(bundle));
+    const others = files.filter((item) => !fitsBundle(item));
+    await this.#forEach(others, (item) => this.#send(item));
+    await this.#forEach(this.#emptyFolders, async ({ path }) => {
+      await command("files/mkdir", { path });
+      this.unfinished.delete(path);
+    });
+  }
+
   async #send(item) {
     let reportedBytes = 0;
     await put(item, this.#stopped.signal, (sentBytes) => {
       this.sentBytes += sentBytes - reportedBytes;
       reportedBytes = sentBytes;
-      this.#onChange();
     });
+    this.#recordStored(item);
+  }
+
+  async #sendBundle(items) {
+    const read = async (item) => ({
+      item,
+      entry: await bundleEntry(item).catch((error) => this.#recordFailure(item, error.message)),
+    });
+    const readable = (await Promise.all(items.map(read))).filter(({ entry }) => entry);
+    if (readable.length) await this.#commit(readable);
+  }
+
+  async #commit(bundled) {
+    let problems;
+    try {
+      problems = await putBundle(
+        bundled.map(({ entry }) => entry),
+        this.#stopped.signal,
+      );
+    } catch (error) {
+      // One file's name or grant rejects the whole bundle, and the others must still be stored.
+      if ([400, 403].includes(error.status) && bundled.length > 1) {
+        for (const half of inGroups(bundled, Math.ceil(bundled.length / 2))) await this.#commit(half);
+        return;
+      }
+      problems = bundled.map(() => error.message);
+    }
+    bundled.forEach(({ item }, at) => {
+      this.sentBytes += item.file.size;
+      if (problems[at] === null) this.#recordStored(item);
+      else this.#recordFailure(item, problems[at]);
+    });
+  }
+
+  #recordStored({ path }) {
     this.storedCount += 1;
-    this.unfinished.delete(item.path);
+    this.unfinished.delete(path);
+  }
+
+  #recordFailure({ path }, message) {
+    this.unfinished.delete(path);
+    this.failures.push({ path, message });
   }
 
   /** Runs `action` for each item, and records its error under the item's `path`. */
-  async #forEach(items, action) {
-    const queue = items.values();
-    const work = async () => {
-      for (const item of queue) {
-        if (this.#stopped.signal.aborted) return;
-        this.#onChange();
-        try {
-          await action(item);
-        } catch (error) {
-          this.unfinished.delete(item.path);
-          this.failures.push({ path: item.path, message: error.message });
-        }
-      }
-    };
-    await Promise.all(Array.from({ length: PARALLEL }, work));
+  #forEach(items, action) {
+    const attempt = (item) => action(item).catch((error) => this.#recordFailure(item, error.message));
+    return inParallel(items, this.#stopped.signal, attempt);
   }
 }
