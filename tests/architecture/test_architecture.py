@@ -50,7 +50,7 @@ DOMAIN_FILES = (
     "types",
     "disks", "removal", "user_types", "rotation_types", "team_types", "memberships",
     "stages", "rows", "principals", "records", "tree", "bucket_retention", "names", "policies", "limits",
-    "creators", "activity", "rotation", "former_tokens", "users",
+    "creators", "sign_ins", "activity", "rotation", "former_tokens", "users",
     "tokens", "teams", "team_tokens", "team_work",
     "chunk_sizes", "contents", "checksums", "history", "charges", "subfolders", "gaps", "moves",
     "move_queries", "past", "retention", "trash_copy", "empty_folders", "seals", "edited_mentions",

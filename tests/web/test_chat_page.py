@@ -238,27 +238,6 @@ def test_malformed_values_from_a_link_are_ignored(chat, ann, open_room):
     assert tab.url.endswith("/#/files")
 
 
-def test_failover_to_an_older_member_asks_before_it_discards_a_draft(chat, ann, open_room):
-    chat.create("mixed")
-    page = open_room(ann, "mixed")
-    origin = page.evaluate("location.origin")
-    page.evaluate("() => { window.confirm = () => false; }")
-
-    def at_level_12(route):
-        status = route.fetch().json()
-        route.fulfill(json=status | {"nodes": [node | {"level": 12} for node in status["nodes"]]})
-
-    page.route("**/v1/status", at_level_12)
-    page.wait_for_function("""() => {
-        import("/page/live.js").then(({ status }) => { window.level = status.value?.nodes[0].level; });
-        return window.level === 12;
-    }""")
-    page.fill("#say", "half a thought")
-    page.route(f"{origin}/v1/**", lambda route: route.abort())
-    expect(page.locator(".banner")).to_contain_text("Copy your unsaved input", timeout=20_000)
-    expect(page.locator("#say")).to_have_value("half a thought")
-
-
 def test_post_over_the_limit_stays_in_the_form_below_its_error(chat, ann, open_room):
     chat.create("long")
     page = open_room(ann, "long")

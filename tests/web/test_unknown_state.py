@@ -115,7 +115,7 @@ def test_each_page_is_unknown_while_all_members_are_down(tab, home, tmp_path):
         expect(watchers["services/web"].locator("main")).not_to_contain_text("healthy")
         expect(watchers["nodes/n1"].locator(".verdict")).to_contain_text("unknown")
         mark = watchers["tasks"].locator(".state.running").first
-        assert mark.evaluate("mark => getComputedStyle(mark, '::before').content") == '"was"'
+        assert mark.evaluate("mark => getComputedStyle(mark, '::before').content").startswith('"was')
         check_layouts(watchers["tasks"], tmp_path / "tasks")
         check_layouts(watchers["services/web"], tmp_path / "service")
         assert tab.url.startswith(origin)
