@@ -1,4 +1,4 @@
-"""Jobs: preparing the copy of a task for a client without the SDK, such as the dashboard."""
+"""Jobs and flows: the SDK's rules, for a client that does not have it, such as the dashboard."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import msgspec
 from raftos.errors import Conflict, NoQuorum, NotEnabled, NotFound
 from raftos.rpc.base import Verb
 from raftos.state.command import described
+from raftos.state.domains.tasks.flow_types import RunState
 from raftos.state.domains.tasks.spec import MAX_COUNT, Id, Spec
 
 
@@ -38,6 +39,19 @@ class PreparedCopy(msgspec.Struct, frozen=True):
     ] = {}
 
 
+class GetFlowStates(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Get the states of the flow runs on a page of 1,000 keys below `.flows/`, from this member's state."""
+
+    cursor: Annotated[str | None, described("The page's `cursor` for `kv.list`.")] = None
+
+
+class FlowStates(msgspec.Struct, frozen=True):
+    """By key. The oldest runs are missing if those that are not known to have succeeded have 1,000 steps."""
+
+    states: dict[str, RunState]
+
+
+FLOW_STATES = Verb(name="flows.states", request=GetFlowStates, answer=FlowStates, method="GET")
 PREPARE_COPY = Verb(
     name="jobs.prepare_copy",
     request=PrepareCopy,
@@ -45,4 +59,4 @@ PREPARE_COPY = Verb(
     raises=(Conflict, NotFound, NotEnabled, NoQuorum),
 )
 
-VERBS = (PREPARE_COPY,)
+VERBS = (FLOW_STATES, PREPARE_COPY)

@@ -43,7 +43,7 @@ LONGEST_FUNCTION_LINES = 70
 DOMAIN_FILES = (
     "blocks", "job_types", "job_commands", "spec", "conditions", "waits", "causes", "cause_rows",
     "instance", "settings",
-    "list_types", "attribute_types", "bucket_types", "chunk_types",
+    "list_types", "flow_types", "attribute_types", "bucket_types", "chunk_types",
     "default_types", "event_types", "output_types", "reference_types", "restore_types",
     "origin_types", "pipeline_types", "result_types", "origins",
     "bundle_types", "copy_types", "multipart_types", "grants", "limit_types", "policy_types", "purge_types",

@@ -142,3 +142,32 @@ def test_stream_filter_keeps_the_range(tab):
     expect(log).not_to_contain_text("done")
     expect(log).to_contain_text("5000")
     assert log.inner_text().split() == [str(number) for number in range(4001, 5001)]
+
+
+def test_flows_show_a_cancellation_and_the_reasons_of_failed_items(tab, home):
+    stopped = """
+        steps.a.command = "sleep 200"
+        steps.b = { command = "true", after = "a", count = 2 }
+    """
+    (home / "stopped.toml").write_text(stopped)
+    (home / "broken.toml").write_text('steps.a = { command = "echo no {} >&2; false", each = ["x"] }')
+    run = json.loads(printed("raftos flow run stopped.toml --detach -o json 2>/dev/null", home))
+    printed(f"raftos task cancel {run['steps'][0]['task']}; raftos flow run broken.toml || true", home)
+    visit(tab, "flows")
+    expect(tab.locator(".list li", has_text="stopped")).to_contain_text("cancelled")
+    assert "cancelled" in printed("raftos flow ls | grep stopped", home)
+    tab.get_by_role("link", name="broken").click()
+    expect(tab.locator(".pane .problem")).to_have_text("Step a failed: x: no x")
+
+
+def test_log_names_the_node_that_is_not_responding(tab, home):
+    task = submit(tab, "sleep", "200", spec={"where": {"node": "n3"}})
+    visit(tab, f"tasks/{task}")
+    expect(tab.get_by_role("log")).to_have_text("No output yet")
+    printed("raftos dev kill 3", home)
+    try:
+        problem = tab.locator(".log + .problem")
+        expect(problem).to_contain_text("n3")
+        assert "is the cluster running" not in problem.inner_text()
+    finally:
+        printed("raftos dev restart 3", home)

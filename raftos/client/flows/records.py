@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any
 from urllib.parse import unquote
 
 import msgspec
@@ -18,20 +18,19 @@ from raftos.client.jobs.plans import UpdatePlan
 from raftos.client.jobs.stored_inputs import StoredRequest
 from raftos.client.secrets import secret_paths, secret_variables
 from raftos.launcher.layout import escape
+from raftos.state.domains.tasks.flow_types import ACTIVE as ACTIVE
+from raftos.state.domains.tasks.flow_types import KEY_PREFIX as KEY_PREFIX
+from raftos.state.domains.tasks.flow_types import UNSUCCESSFUL as UNSUCCESSFUL
+from raftos.state.domains.tasks.flow_types import RunState as RunState
+from raftos.state.domains.tasks.flow_types import StepState as StepState
 from raftos.state.domains.tasks.job_types import Batch, Recipe
-from raftos.state.domains.tasks.types import State
 
 ID_LENGTH = 16
-KEY_PREFIX = ".flows/"
 PASSED_PREFIX = "FLOW_ENV_"
 """Precedes a step's variable in the trigger's task, so that it does not affect that task."""
 STEP_NAME = r"\A[\w-]{1,40}\Z"
-UNSUCCESSFUL = frozenset({"failed", "cancelled", "skipped", "expired"})
-ACTIVE = frozenset({"pending", "assigned", "running"})
 
 Sha256 = Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\Z")]
-StepState = State | Literal["skipped", "expired", "unsubmitted"]
-RunState = Literal["running", "succeeded", "failed", "cancelled", "incomplete", "expired"]
 
 
 def record_key(owner: str, run: str) -> str:

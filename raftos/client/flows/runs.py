@@ -59,6 +59,7 @@ from raftos.levels import UNISOLATED_STEPS_SINCE
 from raftos.rpc.access import WHOAMI, WhoAmI
 from raftos.rpc.cluster import STATUS, ShowStatus
 from raftos.state.domains.agents import ISOLATED
+from raftos.state.domains.tasks.flow_types import listed_state
 from raftos.state.domains.tasks.job_commands import EMPTY_MANIFEST_SHA256
 from raftos.state.domains.tasks.types import TaskDetail
 
@@ -411,8 +412,8 @@ class OwnedRuns:
         if record.succeeded:
             return FlowSummary(*run, "succeeded", team=self._owner.team)
         status = await self._status(self._reader(record))
-        is_unknown = {step.state for step in status.steps} & UNSUCCESSFUL == {"expired"}
-        state = "expired" if is_unknown and status.state == "failed" else status.state
+        steps = [step.state for step in status.steps]
+        state = listed_state(steps) if status.state == "failed" else status.state
         return FlowSummary(*run, state, team=self._owner.team)
 
     async def _verify(self, run: str) -> tuple[StatusReader, Manifest, FlowRun]:

@@ -14,7 +14,6 @@ from raftos.client.flows.records import (
     FlowRun,
     FlowStep,
     RunRecord,
-    RunState,
     StepRecord,
 )
 from raftos.client.jobs.outputs import may_have_outputs
@@ -23,20 +22,8 @@ from raftos.client.tasks import AsyncTasks
 from raftos.client.tasks.output import WINDOW, gather
 from raftos.errors import NotFound
 from raftos.launcher.layout import RESULT_FILE, STOPPED_FILE, merge_tasks, task_folder, task_ids
+from raftos.state.domains.tasks.flow_types import run_state, step_state
 from raftos.state.domains.tasks.types import TaskDetail
-
-SHOWN_FAILURES = 10
-
-
-def _state_of(steps: Sequence[FlowStep]) -> RunState:
-    states = {step.state for step in steps}
-    if states & ACTIVE:
-        return "running"
-    if "cancelled" in states and "failed" not in states:
-        return "cancelled"
-    if states & UNSUCCESSFUL:
-        return "failed"
-    return "incomplete" if "unsubmitted" in states else "succeeded"
 
 
 class StatusReader:
@@ -61,7 +48,8 @@ class StatusReader:
         for step in due:
             self._steps[step.name] = await self._status(step, shown.get(step.task or ""))
         steps = list(self._steps.values())
-        return FlowRun(record.id, record.name, record.created_ms, _state_of(steps), steps, team=self._team)
+        state = run_state([step.state for step in steps])
+        return FlowRun(record.id, record.name, record.created_ms, state, steps, team=self._team)
 
     def can_expand(self, step: StepRecord) -> bool:
         """Whether a step that takes its items from a result can be submitted, as of the last `read`."""
@@ -107,19 +95,13 @@ class StatusReader:
                     reason = None if step.task else "reused" if tasks else "no items"
                     return FlowStep(*identity, "succeeded", reason, msgspec.json.decode(result))
             return FlowStep(*identity, "expired", "its task has expired and no result is stored")
-        if task.state != "failed":
-            return FlowStep(
-                *identity, task.state, task.waits_for and f"waits for {task.waits_for}", task.result
-            )
-        if blockers := [each.name for each in dependencies if each.state in UNSUCCESSFUL]:
-            return FlowStep(*identity, "skipped", f"{blockers[0]} did not succeed")
-        listed = self._tasks.list(submission=task.id, state="failed", limit=SHOWN_FAILURES)
-        causes = [
-            (f"{each.item or each.id}: " if step.count else "")
-            + (each.reason or f"exit code {each.exit_code}")
-            for each in await self._tasks.show_many([each.id async for each in listed])
-        ]
-        return FlowStep(*identity, "failed", "; ".join(causes))
+        state = step_state(task.state, [each.state for each in dependencies])
+        if state == "skipped":
+            blockers = [each.name for each in dependencies if each.state in UNSUCCESSFUL]
+            return FlowStep(*identity, state, f"{blockers[0]} did not succeed")
+        if state == "failed":  # During a rolling upgrade, a member may not report `failures`.
+            return FlowStep(*identity, state, task.failures or task.reason or f"task {task.id} has failed")
+        return FlowStep(*identity, state, task.waits_for and f"waits for {task.waits_for}", task.result)
 
     async def tasks_of(self, step: StepRecord) -> Sequence[str]:
         """Return a step's own and reused tasks, in item order. Raises NotFound if its list has expired."""

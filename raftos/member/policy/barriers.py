@@ -27,7 +27,9 @@ READS = frozenset({
 })  # fmt: skip
 """These pass a barrier of their own where they need current data, and are authorized again after it."""
 
-CHECKED_LATER = frozenset({"files.get_many", "files.put_many", "inodes.write", "secrets.set", "logout"})
+CHECKED_LATER = frozenset(
+    {"files.get_many", "files.put_many", "inodes.write", "secrets.set", "logout", "flows.states"}
+)
 """These take effect only through a read or write that is authorized again, or only end their own login."""
 
 _EXEMPT = WITHOUT_QUORUM | READS | CHECKED_LATER

@@ -26,6 +26,10 @@ OwnerFilter = Annotated[
 ListedCommand = Annotated[
     str, described("The command as its user has written it: shell-quoted, and truncated to 200 characters.")
 ]
+StepFailures = Annotated[
+    str | msgspec.UnsetType,
+    described("For a flow's failed step: up to ten reasons, with their items."),
+]
 
 
 def _check_filters(query: List | ListSubmissions) -> None:
@@ -143,6 +147,7 @@ class SubmissionRow(msgspec.Struct, frozen=True):
     skipped: Annotated[bool | msgspec.UnsetType, described("Set if it failed because of a dependency.")] = (
         msgspec.UNSET
     )
+    failures: StepFailures = msgspec.UNSET
 
 
 class SubmissionPage(msgspec.Struct, frozen=True):

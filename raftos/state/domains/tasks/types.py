@@ -52,6 +52,7 @@ from raftos.state.domains.tasks.list_types import List as List
 from raftos.state.domains.tasks.list_types import ListSubmissions as ListSubmissions
 from raftos.state.domains.tasks.list_types import Page as Page
 from raftos.state.domains.tasks.list_types import State as State
+from raftos.state.domains.tasks.list_types import StepFailures
 from raftos.state.domains.tasks.list_types import SubmissionPage as SubmissionPage
 from raftos.state.domains.tasks.list_types import SubmissionRow as SubmissionRow
 from raftos.state.domains.tasks.list_types import Task as Task
@@ -559,6 +560,7 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
             "Set if `output_to` kept newer files, or former outputs were deleted. `reason` has details."
         ),
     ] = msgspec.UNSET
+    failures: StepFailures = msgspec.UNSET
 
     def __post_init__(self) -> None:
         if not self.command:  # The response of a member below `JOB_TYPES_SINCE` has neither field.

@@ -2,7 +2,7 @@
 
 import { Icon, html, since, to, useEffect, useState } from "../lib.js";
 import { may, query, status, useAnswer } from "../live.js";
-import { FLOW_PREFIX, runsOf, stateOf } from "./flows.js";
+import { FLOW_PREFIX, runsOf, useRunStates } from "./flows.js";
 
 const MAX_WORK = 5;
 /** Alarms that the overview's heading reports, and those that name no object. */
@@ -129,7 +129,7 @@ const failureProblem = (task) => ({
   next: "open it to read the output and run it again",
 });
 
-function flowProblem(run, tasks, drivers) {
+function flowProblem(run, state, tasks, drivers) {
   const subject = html`Flow ${link(run.name, "flows", run.path)}`;
   const step = run.steps
     .map(({ task }) => tasks.get(task))
@@ -144,8 +144,7 @@ function flowProblem(run, tasks, drivers) {
     };
   }
   const driver = drivers.find(({ name }) => name === `flow-${run.id}`);
-  if (stateOf(run, tasks) !== "incomplete" || (driver && !["failed", "succeeded"].includes(driver.state)))
-    return null;
+  if (state !== "incomplete" || (driver && !["failed", "succeeded"].includes(driver.state))) return null;
   return { id: run.path, subject, cause: "is incomplete", next: "open it for the command that resumes it" };
 }
 
@@ -188,7 +187,8 @@ function useFlowProblems() {
   const runs = runsOf(useItems("kv/list", { prefix: FLOW_PREFIX, limit: 1000 }, [], version));
   const drivers = useItems("tasks/submissions", { kind: "job", limit: 100 }, "poll");
   const tasks = new Map(steps.map((task) => [task.id, task]));
-  return distinct(runs).map((run) => flowProblem(run, tasks, drivers));
+  const stateOf = useRunStates(undefined, [], version);
+  return distinct(runs).map((run) => flowProblem(run, stateOf(run), tasks, drivers));
 }
 
 export function Attention({ isHeadingOk }) {

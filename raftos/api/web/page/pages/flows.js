@@ -20,27 +20,23 @@ function recordOf(item) {
 /** The runs in a list of keys, the latest first. */
 export const runsOf = (items) => items.map(recordOf).filter(Boolean).sort((a, b) => b.created_ms - a.created_ms);
 
-/** The state of a run, from recent tasks by id; empty if its tasks are older. */
-export function stateOf(run, states) {
-  const own = layOut(run.steps, states).map((step) => step.state), has = (...wanted) => own.some((state) => wanted.includes(state));
-  if (has("pending", "assigned", "running")) return "running";
-  if (has("failed")) return "failed";
-  if (has("cancelled")) return "cancelled";
-  if (has("expired")) return run.succeeded ? "succeeded" : "";
-  return has("unsubmitted") ? "incomplete" : "succeeded";
+/** A function that returns a run's state; empty if that is not known. The arguments after `cursor` are those of `useAnswer`. */
+export function useRunStates(cursor, topic, version) {
+  const states = useAnswer("flows/states", { cursor, consistency: null }, topic, version).answer?.states ?? {};
+  return (run) => (states[FLOW_PREFIX + run.path] ?? "").replace("expired", "");
 }
 
 export function Flows({ rest: [chosen] }) {
   const [cursor, setCursor] = useState(), { answer, problem } = useAnswer("kv/list", { prefix: FLOW_PREFIX, limit: 1000, cursor }, ["tasks.submitted", "tasks.ended"]);
-  const runs = runsOf(answer?.items ?? []), steps = useAnswer("tasks/submissions", { kind: "step", limit: 1000 }, "tasks.").answer;
-  const states = new Map(steps?.items.map((each) => [each.id, each]));
+  const runs = runsOf(answer?.items ?? []);
+  const stateOf = useRunStates(cursor, ["tasks.", "kv."]);
   const list = html`
     <section class="card list">
       <header><h1>Flows</h1></header>
       ${problem && html`<p class="problem">${problem}</p>`}
       ${answer && !runs.length && html`<${Empty} title="No flows yet"><${Command}>raftos flow run flow.toml<//><//>`}
       <ul class="rows">${runs.map((run) => html`
-        <li key=${run.path}><a href=${to("flows", run.path)} aria-current=${chosen === run.path}><i class=${`state ${stateOf(run, states)}`}></i><span><b>${run.name}</b> <small class="line">${run.path}</small></span><small>${stateOf(run, states)} ${ago(run.created_ms)}</small></a></li>`)}</ul>
+        <li key=${run.path}><a href=${to("flows", run.path)} aria-current=${chosen === run.path}><i class=${`state ${stateOf(run)}`}></i><span><b>${run.name}</b> <small class="line">${run.path}</small></span><small>${stateOf(run)} ${ago(run.created_ms)}</small></a></li>`)}</ul>
       <${Pager} position=${cursor} next=${answer?.cursor} set=${setCursor} />
     </section>`;
   const pane = html`<section class="card pane">${chosen ? html`<${Run} key=${chosen} path=${chosen} />` : html`<${Empty} title="Choose a flow" />`}</section>`;
@@ -100,7 +96,7 @@ function Graph({ run, cursor, found = [] }) {
           <text x="10" y="37">${summary(box)}</text></a>`)}
     </svg></div>
     ${verb !== "show" && drivers[0]?.state === "failed" && drivers[0].node && html`<p class="problem">${drivers[0].reason}</p>`}
-    ${boxes.filter((box) => box.shown === "failed").map((box) => html`<p class="problem">Step ${box.name} failed: ${box.row.reason ?? "open it to read its output"}</p>`)}
+    ${boxes.filter((box) => box.shown === "failed").map((box) => html`<p class="problem">Step ${box.name} failed: ${box.row.failures ?? box.row.reason ?? "open it to read its output"}</p>`)}
     ${verb === "retry" && !run.driver && html`<p class="hint">This run has no driver task, so only the command line can retry it.</p>`}
     <footer class=${verb === "show" ? "" : "next"}><${FlowActions} run=${run} steps=${boxes} isRunning=${isRunning} /><span class="grow"></span><${Command}>${shell(`raftos flow ${verb}`, run.id ?? "")}<//></footer>`;
 }
