@@ -93,7 +93,7 @@ def test_policy_user_token_and_secret_are_managed_without_leaking(page, home):
     send("secrets", "Store", name="team/db", value="swördfish")
     assert printed(f"RAFTOS_TOKEN={token} raftos secret get team/db", home) == "swördfish"
     expect(page.locator("form [name=value]")).to_have_attribute("type", "password")
-    send("tokens", "Create", name="ci", days="1")
+    send("tokens", "Create", name="ci", days="1", policies="team")
     new = page.get_by_label("The new token")
     expect(new).to_have_attribute("type", "password")
     whoami = f"RAFTOS_TOKEN={new.input_value()} raftos whoami"
