@@ -43,7 +43,10 @@ def test_run_again_retries_a_whole_array(tab, home):
     printed(f"raftos task cancel {array}", home)
     visit(tab, f"tasks/{array}")
     expect(tab.locator(".pane")).to_contain_text("2,500 cancelled")
-    press(tab, "Run again")
+    tab.get_by_role("button", name="Next page").wait_for()  # The list moves the buttons when it arrives.
+    with tab.expect_response("**/tasks/retry") as sent:
+        press(tab, "Run again")
+    assert sent.value.ok, sent.value.text()
     expect(tab.locator(".pane")).to_contain_text("2,500 pending")
     printed(f"raftos task cancel {array}", home)
 
