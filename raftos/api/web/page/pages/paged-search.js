@@ -6,16 +6,18 @@ import { grantChanges, on, query } from "../live.js";
 const GATHER_MS = 300;
 /** A member that is starting needs about this long. */
 const RETRY_MS = 2000;
+/** A search without a response for this long no longer holds back the next one. */
+const STALLED_MS = 1000;
 
 /** Reads on until a page has matches. Even without a filter, a list can return an empty page before its last. */
-async function findPage({ list, field, limit, path, position, text }, isCurrent) {
+async function findPage({ list, field, limit, path, position, text }, mayContinue) {
   const matches = (item) => item[field].toLowerCase().includes(text.toLowerCase());
   const page = { items: [], next: position };
   do {
     const found = await query(list, { path, after: page.next, limit });
     page.items.push(...found.items.filter(matches));
     page.next = found.next;
-  } while (page.next && page.items.length < limit && isCurrent());
+  } while (page.next && page.items.length < limit && mayContinue());
   return page;
 }
 
@@ -28,7 +30,13 @@ export function usePagedSearch(wanted) {
   useEffect(() => {
     let isCurrent = true;
     let isOutdated = true;
-    let isLoading = false;
+    let busyUntilMs = 0;
+    let started = 0;
+    let shown = 0; // Searches can end out of order.
+    const mayContinue = () => {
+      busyUntilMs = Date.now() + STALLED_MS;
+      return isCurrent;
+    };
     const report = (error) => {
       const isGone = [403, 404].includes(error.status);
       const isMissing = error.status === 404;
@@ -36,14 +44,20 @@ export function usePagedSearch(wanted) {
       if (!(error.status < 500)) setTimeout(() => (isOutdated = true), RETRY_MS);
     };
     const renew = async () => {
-      if (!isOutdated || isLoading) return;
+      if (!isOutdated || Date.now() < busyUntilMs) return;
       isOutdated = false;
-      isLoading = true;
-      await findPage(wanted, () => isCurrent).then(
-        (page) => isCurrent && setFound({ page }),
-        (error) => isCurrent && report(error),
+      busyUntilMs = Date.now() + STALLED_MS;
+      started += 1;
+      const search = started;
+      const { page, error } = await findPage(wanted, mayContinue).then(
+        (result) => ({ page: result }),
+        (failure) => ({ error: failure }),
       );
-      isLoading = false;
+      if (search === started) busyUntilMs = 0;
+      if (!isCurrent || search < shown) return;
+      shown = search;
+      if (error) report(error);
+      else setFound({ page });
     };
     renew();
     const timer = setInterval(renew, GATHER_MS);
