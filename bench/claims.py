@@ -12,9 +12,9 @@ TOLERANCE = 0.76
 RATES = {
     "writes, 64 in flight": 2.16,
     "writes, 256 in flight": 2.38,
-    "writes over plain HTTP, 64 connections": 1.28,
+    "writes without the SDK, 64 connections": 1.28,
     "linearizable reads, 64 in flight": 2.35,
-    "linearizable reads over plain HTTP, 64 connections": 0.65,
+    "linearizable reads without the SDK, 64 connections": 0.65,
     "writes through a follower, 256 in flight": 0.92,
     "writes with 1,000 watchers, 64 in flight": 0.79,
     "chat posts to ten rooms, 64 in flight": 0.7,

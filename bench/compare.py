@@ -43,6 +43,7 @@ from bench.harness.figures import (
     parse_when_idle,
 )
 from bench.harness.raftos_cluster import Raftos
+from bench.harness.team import TeamEtcd, TeamRaftos
 from bench.survey import areas
 
 PROGRAMS = ("etcd", "go", "strace", "wrk")
@@ -54,9 +55,9 @@ WATCHERS = 1_000
 RATE_ROWS = {
     "writes, 64 in flight": ("put 64", "etcd put 64"),
     "writes, 256 in flight": ("put 256", "etcd put 256"),
-    "writes over plain HTTP, 64 connections": ("post", "etcd put 64"),
+    "writes without the SDK, 64 connections": ("post", "etcd put 64"),
     "linearizable reads, 64 in flight": ("read", "etcd read"),
-    "linearizable reads over plain HTTP, 64 connections": ("get", "etcd read"),
+    "linearizable reads without the SDK, 64 connections": ("get", "etcd read"),
     "writes through a follower, 256 in flight": ("follower put 256", "put 256"),
     "writes with 1,000 watchers, 64 in flight": ("watched put 64", "unwatched put 64"),
     "chat posts to ten rooms, 64 in flight": ("chat post", "put 64"),
@@ -137,7 +138,7 @@ def footprints(folders: Folders, plan: Plan) -> Iterator[Row]:
     ours = Rounds()
     peer = Rounds()
     for _ in range(plan.rounds):
-        for kind, figures in ((Raftos, ours), (Etcd, peer)):
+        for kind, figures in ((TeamRaftos, ours), (TeamEtcd, peer)):
             with closing(kind(folders.fresh())) as cluster:
                 cluster.start()
                 time.sleep(plan.idle_seconds / 2)
@@ -211,7 +212,7 @@ def throughput(what: str, ours: Load, peer: Load, wanted: float | None) -> Row:
 
 def loads(folders: Folders, plan: Plan) -> Iterator[Row]:
     """Measure throughput and latency. Requests go to the leader unless a row says otherwise."""
-    with closing(Raftos(folders.fresh())) as ours, closing(Etcd(folders.fresh())) as peer:
+    with closing(TeamRaftos(folders.fresh())) as ours, closing(TeamEtcd(folders.fresh())) as peer:
         ours.start()
         peer.start()
         load = load_rounds((ours, peer), plan)
@@ -224,12 +225,11 @@ def loads(folders: Folders, plan: Plan) -> Iterator[Row]:
 
 
 def tls(folders: Folders, plan: Plan) -> Iterator[Row]:
-    """Compare writes over TLS with a user's token against plaintext writes by the administrator."""
+    """Compare writes over TLS by a team's member against plaintext writes by the administrator."""
     runs: dict[str, list[Load]] = defaultdict(list)
-    with closing(Raftos(folders.fresh())) as plain, closing(Raftos(folders.fresh())) as secure:
+    with closing(Raftos(folders.fresh())) as plain, closing(TeamRaftos(folders.fresh())) as secure:
         plain.start()
-        secure.start("--tls")
-        secure.log_in("user")
+        secure.start()
         for number in range(plan.rounds):
             for count in IN_FLIGHT:
                 pair = {"plain": plain, "safe": secure}
@@ -246,13 +246,13 @@ def tls(folders: Folders, plan: Plan) -> Iterator[Row]:
 
 def failovers(folders: Folders, plan: Plan) -> Iterator[Row]:
     """Measure the largest gap that a client writing every 5 ms sees when the leader fails."""
-    with closing(Raftos(folders.fresh())) as ours:
+    with closing(TeamRaftos(folders.fresh())) as ours:
         ours.start()
         killed = [ours.failover_gap_ms(5) for _ in range(plan.failovers)]
         say(f"kill -9: {', '.join(f'{gap:.0f}' for gap in killed)} ms")
         paused = [ours.failover_gap_ms(6, pause=True) for _ in range(plan.failovers)]
         say(f"SIGSTOP: {', '.join(f'{gap:.0f}' for gap in paused)} ms")
-    with closing(Etcd(folders.fresh())) as peer:
+    with closing(TeamEtcd(folders.fresh())) as peer:
         peer.start()
         peers = [peer.failover_gap_ms(6) for _ in range(plan.failovers)]
     yield compare("write outage after a killed leader", killed, "ms", peers)

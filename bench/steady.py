@@ -17,10 +17,10 @@ import psutil
 
 from bench.claims import compare_rates
 from bench.files.contents import timed
-from bench.harness.etcd import Etcd
 from bench.harness.figures import Load, Row, footprint, median, median_load, percentile
 from bench.harness.large_state import Shape, start_with
 from bench.harness.raftos_cluster import Raftos
+from bench.harness.team import TeamEtcd, TeamRaftos
 from raftos import Client
 
 KEYS = 100_000
@@ -62,7 +62,7 @@ def minute(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[R
     disk_bytes = []
     memory_mib = []
     for _ in range(rounds):
-        with closing(Raftos(fresh())) as ours:
+        with closing(TeamRaftos(fresh())) as ours:
             ours.start()
             loads["warm"].append(warm := ours.load("put", IN_FLIGHT, seconds, keys=KEYS).check())
             disk_bytes.append(written_bytes(ours.pids()) / (warm.ops_per_s * seconds))
@@ -71,13 +71,13 @@ def minute(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[R
             evict(ours.folder)
             loads["cold"].append(ours.load("put", IN_FLIGHT, min(COLD_S, seconds), keys=KEYS).check())
         os.sync()
-        with closing(Etcd(fresh())) as peer:
+        with closing(TeamEtcd(fresh())) as peer:
             peer.start()
             loads["etcd"].append(peer.load("put", IN_FLIGHT, seconds, keys=KEYS).check())
     warm, cold, etcd = (median_load(loads[name]) for name in ("warm", "cold", "etcd"))
     yield compare_rates("writes for a minute", loads["warm"], loads["etcd"])
     yield Row("the same after the state is evicted, against warm", cold.ops_per_s, "/s", warm.ops_per_s, 0.7)
-    yield Row("their worst two seconds, against their mean", warm.worst_per_s, "/s", warm.ops_per_s, 0.3,
+    yield Row("their worst two seconds, against their mean", warm.worst_per_s, "/s", warm.ops_per_s, 0.5,
               note=f"etcd {etcd.worst_per_s / etcd.ops_per_s:.2f}")  # fmt: skip
     yield Row("all members' disk writes for one of them", median(disk_bytes) / 1000, "kB", at_most=True)
     yield Row("the largest member afterwards, memory", median(memory_mib), "MiB", wanted=170, at_most=True)

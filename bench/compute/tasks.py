@@ -18,11 +18,12 @@ from bench.claims import compare
 from bench.files.contents import client_of
 from bench.harness.figures import Row
 from bench.harness.raftos_cluster import Raftos
+from bench.harness.team import TEAM, TeamRaftos
 from raftos import AsyncClient
 
 DASK = Path(__file__).parents[1] / "peers" / "dask_tasks.py"
-AGENTS = 7
-"""Agents added to the three members, so that there are ten nodes to match Dask's ten workers."""
+AGENTS = 10
+"""As many as Dask has workers. The three members run none of a team's tasks."""
 TASKS = 1_000
 PEER_TASKS = 250
 """Tasks per Dask round. Fewer suffice, because its rate is steady from the start and much lower."""
@@ -47,16 +48,17 @@ def dask() -> Iterator[subprocess.Popen[str]]:
 async def tasks_per_s(client: AsyncClient) -> float:
     async with client:
         began_s = time.perf_counter()
-        done = await client.tasks.wait((await client.tasks.submit(["echo", "done"], count=TASKS)).id)
+        done = await client.tasks.wait(
+            (await client.tasks.submit(["echo", "done"], count=TASKS, team=TEAM)).id
+        )
         assert done.states == {"succeeded": TASKS}, done
         return TASKS / (time.perf_counter() - began_s)
 
 
-def commands(cluster: Raftos, rounds: int) -> Iterator[Row]:
+def commands(cluster: TeamRaftos, rounds: int) -> Iterator[Row]:
     """Measure the rate of `echo` tasks on ten nodes, alternating with Dask's ten workers."""
-    for _ in range(AGENTS):
-        cluster.cli("dev", "add", "--agent")
-    cluster.cli("bench", "tasks", "--tasks", "100")
+    cluster.add_agents(AGENTS)
+    uvloop.run(tasks_per_s(client_of(cluster)))  # Like Dask's workers, the agents are warm.
     ours: list[float] = []
     peers: list[float] = []
     with dask() as peer:
@@ -130,11 +132,11 @@ def placed(cluster: Raftos) -> Iterator[Row]:
 
 def measured(folders: Iterator[Path], rounds: int, seconds: float) -> Iterator[Row]:
     """Yield all task benchmark results, using a fresh cluster for each group."""
+    with closing(TeamRaftos(next(folders))) as team:
+        team.start()
+        yield from commands(team, rounds)
     with closing(Raftos(next(folders))) as cluster:
         yield from placed(cluster)
-        cluster.start()
-        yield from commands(cluster, rounds)
-    with closing(Raftos(next(folders))) as cluster:
         cluster.start()
         yield from simulated(cluster, seconds)
     yield with_half_the_cpu(next(folders), seconds)

@@ -16,11 +16,11 @@ from pathlib import Path
 import uvloop
 
 from bench.claims import compare_rates
-from bench.data.jetstream import SETTINGS, create_stream, jetstream_at, nats_servers
+from bench.data.jetstream import SETTINGS, create_stream, jetstream_at, nats_servers, nats_url
 from bench.data.workers import PROCESSES
 from bench.harness.figures import Row
-from bench.harness.raftos_cluster import Raftos
-from bench.harness.worker import QUEUE, Order
+from bench.harness.team import TeamRaftos
+from bench.harness.worker import QUEUE, STREAM, Order
 from bench.harness.worker_pool import WorkerPool
 from raftos import AsyncClient, Client, WorkQueueV2
 
@@ -39,9 +39,9 @@ async def fill(leader: str, token: str, port: int) -> None:
         queue = await client.replicated.open(QUEUE, WorkQueueV2)
         while (await queue.counts()).ready < ITEMS:
             await asyncio.gather(*(queue.put(TEXT) for _ in range(FILL_STEP)))
-        await peer.add_consumer(QUEUE, durable_name="workers", ack_policy="explicit")
-        while (await peer.stream_info(QUEUE)).state.messages < ITEMS:
-            await asyncio.gather(*(peer.publish(QUEUE, TEXT.encode()) for _ in range(FILL_STEP)))
+        await peer.add_consumer(STREAM, durable_name="workers", ack_policy="explicit")
+        while (await peer.stream_info(STREAM)).state.messages < ITEMS:
+            await asyncio.gather(*(peer.publish(STREAM, TEXT.encode()) for _ in range(FILL_STEP)))
 
 
 def records_per_item(pool: WorkerPool, leader: str, token: str) -> float:
@@ -62,13 +62,13 @@ def records_per_item(pool: WorkerPool, leader: str, token: str) -> float:
 
 def rows(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[Row]:
     with (
-        closing(Raftos(fresh())) as ours,
+        closing(TeamRaftos(fresh())) as ours,
         nats_servers(fresh(), SETTINGS["JetStream that syncs"]) as any_port,
     ):
         ours.start()
         leader = ours.nodes()[0].endpoint
         token = ours.cli("token", "show").strip()
-        port = uvloop.run(create_stream(any_port, QUEUE, [QUEUE], "workqueue"))
+        port = uvloop.run(create_stream(any_port, STREAM, [STREAM], "workqueue"))
         with closing(WorkerPool(ours, IDLE_CONSUMERS)) as pool:
             records = records_per_item(pool, leader, token)
             yield Row(
@@ -80,5 +80,5 @@ def rows(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[Row
                 for _ in range(rounds):
                     uvloop.run(fill(leader, token, port))
                     our_loads.append(pool.load("consume", leader, count, seconds))
-                    peer_loads.append(pool.load("jetstream", f"127.0.0.1:{port}", count, seconds))
+                    peer_loads.append(pool.load("jetstream", nats_url(port), count, seconds))
                 yield compare_rates(f"queue items, {count} consuming", our_loads, peer_loads)

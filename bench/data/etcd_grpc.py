@@ -20,8 +20,7 @@ from bench.harness.etcd import Etcd
 from bench.harness.figures import HEAD, Load, Row, line, median, parse_when_idle
 from bench.harness.network import PEERS
 from bench.harness.raftos_cluster import Raftos
-
-PASSWORD = "password-of-the-benchmark"  # noqa: S105 - for clusters that last a minute
+from bench.harness.team import PASSWORD, USER, TeamEtcd, TeamRaftos
 
 
 class Case(NamedTuple):
@@ -32,17 +31,17 @@ class Case(NamedTuple):
     on_follower: bool = False
 
 
-PLAIN = (
+CASES = (
     Case("gets, 64 in flight", "-op=get", 1.8),
-    Case("ranges of 100 keys, 16 in flight", "-op=range -in-flight=16", 1.3),
-    Case("puts, 64 in flight", "-op=put", 2.0),
+    Case("ranges of 100 keys, 16 in flight", "-op=range -in-flight=16", 1.8),
+    Case("puts, 64 in flight", "-op=put", 1.8),
     Case("puts to 1,000 watches, one at a time", "-op=fanout", 3.0),
     Case("gets through a follower", "-op=get", on_follower=True),
     Case("puts through a follower", "-op=put", on_follower=True),
     Case("gets on 200 connections", "-op=get -in-flight=200 -connections=200"),
     Case("puts on 200 connections", "-op=put -in-flight=200 -connections=200"),
 )
-SECURE = (Case("gets with TLS and logins", "-op=get"), Case("puts with TLS and logins", "-op=put"))
+PLAIN = tuple(Case(f"{case.what}, without TLS and logins", case.options) for case in CASES[:3])
 
 
 class Comparison(NamedTuple):
@@ -86,18 +85,16 @@ def plain_rows(folder: Path, comparison: Comparison) -> Iterator[Row]:
         ours.start("--etcd")
         peer.start()
         yield from comparison.rows(PLAIN, ours, peer)
+
+
+def team_rows(folder: Path, comparison: Comparison) -> Iterator[Row]:
+    with closing(TeamRaftos(folder / "raftos")) as ours, closing(TeamEtcd(folder / "etcd")) as peer:
+        ours.start("--etcd")
+        peer.start()
+        yield from comparison.rows(CASES, ours, peer, f"{USER}:{PASSWORD}")
         for op in ("put", "get"):
             rates = [ours.load(op, 64, comparison.seconds).ops_per_s for _ in range(comparison.rounds)]
             yield Row(f"{op}s of the native API, 64 in flight", median(rates), "/s")
-
-
-def secure_rows(folder: Path, comparison: Comparison) -> Iterator[Row]:
-    with closing(Raftos(folder / "raftos")) as ours, closing(Etcd(folder / "etcd", tls=True)) as peer:
-        ours.start("--etcd", "--tls")
-        ours.cli("user", "put", "root", "--role", "user", stdin=f"{PASSWORD}\n")
-        peer.start()
-        peer.require_login(PASSWORD)
-        yield from comparison.rows(SECURE, ours, peer, f"root:{PASSWORD}")
 
 
 def main() -> None:
@@ -109,7 +106,7 @@ def main() -> None:
         comparison = Comparison(Path(name) / "etcd_load", arguments.rounds, arguments.seconds)
         subprocess.run([PEERS / "build.sh", comparison.program], check=True)
         print(HEAD)
-        for rows in (plain_rows, secure_rows):
+        for rows in (team_rows, plain_rows):
             for row in rows(Path(name) / rows.__name__, comparison):
                 print(line(row), flush=True)
 

@@ -21,13 +21,15 @@ from bench.claims import compare
 from bench.harness.chat_posts import prose
 from bench.harness.client import TEXT, VALUE, Call, closed_loop
 from bench.harness.figures import Rounds, Row, median
-from bench.harness.raftos_cluster import Raftos
+from bench.harness.team import PASSWORD, TEAM, UNVERIFIED, USER, TeamRaftos, self_signed
 from raftos import AsyncClient
 from tests.ports import free_port
 
 if TYPE_CHECKING:
     from nats.js import JetStreamContext
 
+BUSY = f"{TEAM}--busy"
+FOLLOWED = f"{TEAM}--followed"
 FOLLOWERS = 100
 MESSAGES = 50
 IN_FLIGHT = 64
@@ -47,7 +49,10 @@ def nats_servers(folder: Path, settings: str) -> Iterator[int]:
     """Start three servers, each named after its port, and yield the port of one."""
     routes = {free_port(): f"nats://127.0.0.1:{free_port()}" for _ in range(3)}
     folder.mkdir(parents=True)
-    (folder / "nats.conf").write_text(settings)
+    certificate, key = self_signed(folder)
+    tls = f'tls {{ cert_file: "{certificate}", key_file: "{key}", ca_file: "{certificate}" }}'
+    login = f'authorization {{ user: "{USER}", password: "{PASSWORD}" }}'
+    (folder / "nats.conf").write_text(f"{settings}\n{tls}\n{login}\ncluster {{ {tls} }}\n")
     with ExitStack() as stack:
         for port, route in routes.items():
             command = f"nats-server -c nats.conf -a 127.0.0.1 -p {port} -n {port} -sd {port}".split()
@@ -57,11 +62,15 @@ def nats_servers(folder: Path, settings: str) -> Iterator[int]:
         yield next(iter(routes))
 
 
+def nats_url(port: int) -> str:
+    return f"tls://{USER}:{PASSWORD}@127.0.0.1:{port}"
+
+
 @asynccontextmanager
 async def jetstream_at(port: int) -> AsyncIterator[JetStreamContext]:
     import nats
 
-    async with await nats.connect(f"127.0.0.1:{port}") as connection:
+    async with await nats.connect(nats_url(port), tls=UNVERIFIED) as connection:
         yield connection.jetstream()
 
 
@@ -100,14 +109,15 @@ async def delivery_ms(
 
 
 async def our_delivery_ms(connect: Callable[[], AsyncClient], *, is_chat: bool) -> float:
+    name = FOLLOWED if is_chat else f"{TEAM}/followed"
     async with connect() as writer, AsyncExitStack() as stack:
         followers = []
         for _ in range(FOLLOWERS):
             client = await stack.enter_async_context(connect())
-            follower = client.chat.follow("followed") if is_chat else client.kv.watch("followed", values=True)
+            follower = client.chat.follow(name) if is_chat else client.kv.watch(name, values=True)
             followers.append(await stack.enter_async_context(follower))
         write = writer.chat.send if is_chat else writer.kv.put
-        return await delivery_ms(lambda: write("followed", TEXT), followers)
+        return await delivery_ms(lambda: write(name, TEXT), followers)
 
 
 async def peer_delivery_ms(port: int) -> float:
@@ -135,15 +145,15 @@ async def measure(
     rates = Rounds()
     texts = cycle(list(islice(prose(), DISTINCT_TEXTS)))
     async with connect() as client:
-        await client.chat.create("busy")
-        await client.chat.create("followed")
+        await client.chat.create(BUSY)
+        await client.chat.create(FOLLOWED)
         for _ in range(rounds):
             times.note("chat", await our_delivery_ms(connect, is_chat=True))
             times.note("a put", await our_delivery_ms(connect, is_chat=False))
             for name, port in leaders.items():
                 times.note(name, await peer_delivery_ms(port))
         for _ in range(rounds):
-            rates.note("chat", await rate(lambda _: client.chat.send("busy", next(texts)), seconds))
+            rates.note("chat", await rate(lambda _: client.chat.send(BUSY, next(texts)), seconds))
             for name, port in leaders.items():
                 rates.note(name, await peer_rate(port, texts, seconds))
     delivery = f"a post to {FOLLOWERS} followers"
@@ -157,7 +167,7 @@ async def measure(
 
 
 def rows(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[Row]:
-    with closing(Raftos(fresh())) as ours, ExitStack() as stack:
+    with closing(TeamRaftos(fresh())) as ours, ExitStack() as stack:
         ports = {name: stack.enter_context(nats_servers(fresh(), text)) for name, text in SETTINGS.items()}
         ours.start()
         leader = [ours.nodes()[0].endpoint]

@@ -14,6 +14,7 @@ from bench.claims import compare_rates
 from bench.harness.etcd import Etcd
 from bench.harness.figures import Load, Row
 from bench.harness.raftos_cluster import Raftos
+from bench.harness.team import TeamEtcd, TeamRaftos
 from bench.steady import wait_until_quiet
 
 IN_FLIGHT = 64
@@ -27,7 +28,7 @@ MIXES = {
 
 
 def rows(fresh: Callable[[], Path], rounds: int, seconds: float, keys: int) -> Iterator[Row]:
-    with closing(Raftos(fresh())) as raftos, closing(Etcd(fresh())) as etcd:
+    with closing(TeamRaftos(fresh())) as raftos, closing(TeamEtcd(fresh())) as etcd:
         clusters = (raftos, etcd)
         for cluster in clusters:
             cluster.start()

@@ -12,6 +12,7 @@ from bench.claims import compare
 from bench.harness.etcd import Etcd
 from bench.harness.figures import Load, Row, median
 from bench.harness.raftos_cluster import Raftos
+from bench.harness.team import TeamEtcd, TeamRaftos
 
 ETCD_OPTIONS = ("--snapshot-count", "10000")
 """By default, each member of etcd 3.5 keeps 100,000 entries in memory: over 6 GiB of the largest values."""
@@ -41,7 +42,7 @@ def beside_etcd(
         shutil.rmtree(folder)
         return load
 
-    return in_turns(rounds, lambda: run(Raftos), lambda: run(partial(Etcd, options=ETCD_OPTIONS)))
+    return in_turns(rounds, lambda: run(TeamRaftos), lambda: run(partial(TeamEtcd, options=ETCD_OPTIONS)))
 
 
 def rows(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[Row]:

@@ -11,10 +11,10 @@ from pathlib import Path
 
 from bench.claims import compare, compare_rates
 from bench.harness.distant_cluster import DistantRaftos
-from bench.harness.etcd import Etcd
 from bench.harness.figures import Load, Row
 from bench.harness.network import Network
 from bench.harness.raftos_cluster import Raftos
+from bench.harness.team import TeamEtcd, TeamRaftos
 from bench.harness.worker_pool import WorkerPool
 from tests.compat.releases import CURRENT, RELEASED, build
 
@@ -29,13 +29,12 @@ LATENCY_CASES = {
 
 def rows(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[Row]:
     """Compare the rates of puts and gets with etcd's."""
-    with (
-        closing(Raftos(fresh())) as ours,
-        closing(Etcd(fresh())) as peer,
-        closing(WorkerPool(ours, max(PROCESSES))) as pool,
-    ):
+    with closing(TeamRaftos(fresh())) as ours, closing(TeamEtcd(fresh())) as peer, ExitStack() as stack:
         ours.start()
         peer.start()
+        ours.set_variable("BENCH_ETCD_CERTIFICATE", str(peer.certificate))
+        ours.set_variable("BENCH_ETCD_TOKEN", peer.token)
+        pool = stack.enter_context(closing(WorkerPool(ours, max(PROCESSES))))
         our_leader = ours.nodes()[0].endpoint
         peer_leader = peer.endpoints[peer.leader()]
         for kind in ("put", "get"):

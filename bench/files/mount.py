@@ -61,7 +61,7 @@ def mounted(directory: Path, *command: str, **variables: str) -> Iterator[int]:
             process.terminate()
 
 
-def rclone(client: Client, directory: Path, cache_mode: str) -> ExitStack:
+def rclone(client: Client, directory: Path, cache_mode: str, bucket: str = "data") -> ExitStack:
     keys = client.access.s3_keys()
     stack = ExitStack()
     remote = {"TYPE": "s3", "PROVIDER": "Other", "NO_CHECK_BUCKET": "true", "CHUNK_SIZE": "16M"}
@@ -72,8 +72,9 @@ def rclone(client: Client, directory: Path, cache_mode: str) -> ExitStack:
     }
     options = ["--config=/dev/null", "--dir-cache-time=2s", "--poll-interval=0", "--use-server-modtime"]
     options += [f"--cache-dir={directory}.cache", f"--vfs-cache-mode={cache_mode}", "--vfs-write-back=1s"]
+    options.append("--no-check-certificate")  # The benchmark's own cluster, on loopback.
     variables = {f"RCLONE_CONFIG_R_{name}": value for name, value in remote.items()}
-    stack.enter_context(mounted(directory, "rclone", "mount", *options, "r:data", **variables))
+    stack.enter_context(mounted(directory, "rclone", "mount", *options, f"r:{bucket}", **variables))
     return stack
 
 

@@ -18,6 +18,7 @@ from bench.claims import compare
 from bench.files.contents import wait_clean
 from bench.harness.figures import Rounds, Row
 from bench.harness.raftos_cluster import Raftos
+from bench.harness.team import TEAM, TeamRaftos, self_signed
 
 MASTER_PORT = 9333
 FILER_PORT = 8888
@@ -44,6 +45,7 @@ class Remote:
         self._environment |= {
             "PATH": os.environ["PATH"],
             "RCLONE_CONFIG": os.devnull,
+            "RCLONE_NO_CHECK_CERTIFICATE": "true",  # The benchmark's own servers, on loopback.
             "AWS_EC2_METADATA_DISABLED": "true",
         }
 
@@ -57,7 +59,7 @@ class Remote:
         return time.perf_counter() - began_s
 
     def wait_writable(self) -> None:
-        self.seconds("copy", f"--retries={START_S}", "--retries-sleep=1s", __file__, "r:bench")
+        self.seconds("copy", f"--retries={START_S}", "--retries-sleep=1s", __file__, f"r:{TEAM}")
 
 
 @contextmanager
@@ -69,11 +71,13 @@ def seaweedfs(folder: Path) -> Iterator[Remote]:
     identity = {"name": key, "credentials": [{"accessKey": key, "secretKey": secret}], "actions": ["Admin"]}
     folder.mkdir(parents=True)
     (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
+    certificate, certificate_key = self_signed(folder)
     servers = {
         MASTER_PORT: "master -mdir=. -peers=none -telemetry=false -defaultReplication=002 "
         "-volumeSizeLimitMB=1000",
         **dict.fromkeys(VOLUME_PORTS, f"volume -dir=. -max=40 {master}"),
-        FILER_PORT: f"filer {master} -s3 -s3.port={S3_PORT} -s3.port.iceberg=0 -s3.config=../s3.json",
+        FILER_PORT: f"filer {master} -s3 -s3.port={S3_PORT} -s3.port.iceberg=0 -s3.config=../s3.json "
+        f"-s3.cert.file={certificate} -s3.key.file={certificate_key}",
     }
     with ExitStack() as stack:
         log = stack.enter_context((folder / "log").open("wb"))
@@ -90,7 +94,7 @@ def seaweedfs(folder: Path) -> Iterator[Remote]:
             stack.callback(
                 stack.enter_context(subprocess.Popen(command, cwd=own, stdout=log, stderr=log)).kill
             )
-        yield Remote(f"http://127.0.0.1:{S3_PORT}", key, secret)
+        yield Remote(f"https://127.0.0.1:{S3_PORT}", key, secret)
 
 
 def remote_of(ours: Raftos) -> Remote:
@@ -99,7 +103,7 @@ def remote_of(ours: Raftos) -> Remote:
 
 
 def rows(fresh: Callable[[], Path], rounds: int) -> Iterator[Row]:
-    with seaweedfs(fresh()) as peer, closing(Raftos(fresh())) as ours:
+    with seaweedfs(fresh()) as peer, closing(TeamRaftos(fresh())) as ours:
         ours.start()
         sides = [("raftos", remote_of(ours)), ("SeaweedFS", peer)]
         for _, remote in sides:
@@ -115,9 +119,9 @@ def rows(fresh: Callable[[], Path], rounds: int) -> Iterator[Row]:
                     (source / str(number)).write_bytes(os.urandom(size_bytes))
                 sides.reverse()
                 for name, remote in sides:
-                    stored = f"r:bench/{source.parent.name}"
+                    stored = f"r:{TEAM}/{source.parent.name}"
                     found.note(f"{name} put", amount / remote.seconds("copy", source, stored))
-                    wait_clean(ours)
+                    wait_clean(ours.admin)
                     found.note(f"{name} get", amount / remote.seconds("copy", stored, source.with_name(name)))
                 shutil.rmtree(source.parent)
             for verb in ("put", "get"):

@@ -25,6 +25,8 @@ from bench.harness.figures import Load
 from raftos import AsyncClient
 from raftos.errors import Conflict, RaftosError
 
+PREFIX = "lab/key-"
+"""The keys and rooms are those of the team in `team.py`."""
 KEYS = 1000
 VALUE = (b"abcdefghijklmnopqrstuvwxyz" * 10)[:256]
 TEXT = next(prose())
@@ -36,7 +38,11 @@ Call = Callable[[str], Awaitable[object]]
 
 
 def key(number: int) -> str:
-    return f"key-{number:012d}"
+    return f"{PREFIX}{number:012d}"
+
+
+def fill_key(number: int) -> str:
+    return f"lab/fill-{number:012d}"
 
 
 def values_of(size_bytes: int) -> Iterator[bytes]:
@@ -45,7 +51,7 @@ def values_of(size_bytes: int) -> Iterator[bytes]:
 
 
 def room(number: int) -> str:
-    return f"room-{number}"
+    return f"lab--{number}"
 
 
 async def worker(call: Call, number: int, stop_s: float, latencies_s: list[float], keys: int = KEYS) -> int:
@@ -86,7 +92,7 @@ async def fill(client: AsyncClient, keys: int, size_bytes: int = len(VALUE)) -> 
 
     async def one() -> None:
         for number in numbers:
-            await client.kv.put(f"fill-{key(number)}", next(values))
+            await client.kv.put(fill_key(number), next(values))
 
     await asyncio.gather(*(one() for _ in range(FILL_IN_FLIGHT)))
 
@@ -111,7 +117,7 @@ def mixed(client: AsyncClient, mix: str, keys: int) -> Call:
     }
     shares = (part.split(":") for part in mix.split(","))
     choices = [calls[name] for name, share in shares for _ in range(int(share))]
-    return lambda _: random.choice(choices)(f"fill-{key(random.randrange(keys))}")
+    return lambda _: random.choice(choices)(fill_key(random.randrange(keys)))
 
 
 async def failover(client: AsyncClient, seconds: float) -> float:
@@ -133,7 +139,7 @@ async def failover(client: AsyncClient, seconds: float) -> float:
 async def watch(writer: AsyncClient, endpoint: str, seconds: float) -> Load:
     """Measure the latency from the start of each sequential write to its event on another member."""
     latencies_s: list[float] = []
-    async with AsyncClient(endpoints=[endpoint]) as watcher, watcher.kv.watch("key-", prefix=True) as events:
+    async with AsyncClient(endpoints=[endpoint]) as watcher, watcher.kv.watch(PREFIX, prefix=True) as events:
         began_s = time.perf_counter()
         turn = 0
         while (start_s := time.perf_counter()) < began_s + seconds:
@@ -172,7 +178,7 @@ async def run(arguments: argparse.Namespace) -> object:
             idle.append(await client.kv.put(last.key, VALUE, expect_version=last.version))
 
         async def post(name: str) -> object:
-            return await client.chat.send(room(int(name[4:]) % ROOMS), TEXT, sender="bench")
+            return await client.chat.send(room(int(name.removeprefix(PREFIX)) % ROOMS), TEXT)
 
         async def get(name: str) -> object:
             return await client.kv.get(name)

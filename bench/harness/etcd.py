@@ -5,6 +5,7 @@ The native load generator (`peers/etcd_load.go`) is built once in the working di
 
 from __future__ import annotations
 
+import base64
 import json
 import ssl
 import subprocess
@@ -46,9 +47,11 @@ class Etcd:
         *,
         tls: bool = False,
     ) -> None:
-        self._options = [*options, "--auto-tls", "--peer-auto-tls"] if tls else options
-        self._token = ""
-        self._tls = ssl._create_unverified_context() if tls else None  # noqa: S323, SLF001 - etcd signs its own certificates
+        self._options = list(options)
+        self.token = ""
+        self._login: dict[str, str] = {}
+        self._key = b"a"
+        self._tls = ssl._create_unverified_context() if tls else None  # noqa: S323, SLF001 - the benchmark's own certificate
         scheme = "https" if tls else "http"
         self._network = network
         self._folder = folder
@@ -84,28 +87,37 @@ class Etcd:
             command = self._network.with_slow_syncs(command)
         return spawn(command, self._folder / f"{name}.log")
 
-    def require_login(self, password: str) -> None:
-        """Enable authentication, with the user `root`."""
-        login = {"name": "root", "password": password}
-        for path, body in (
-            ("user/add", login),
-            ("role/add", {"name": "root"}),
-            ("user/grant", {"user": "root", "role": "root"}),
-            ("enable", {}),
-            ("authenticate", login),
-        ):
-            response = self._post(self.endpoints[0], f"/v3/auth/{path}", body, START_TIMEOUT_S)
-        self._token = json.loads(response)["token"]
+    def require_login(self, user: str, password: str, prefix: str) -> None:
+        """Enable authentication, and log in as a user who may use only the keys with this prefix."""
+        self._login = {"name": user, "password": password}
+        self._key = prefix.encode()
+        span = self._key, self._key[:-1] + bytes([self._key[-1] + 1])
+        key, range_end = (base64.b64encode(each).decode() for each in span)
+        steps: list[tuple[str, dict[str, Any]]] = []
+        for name in ("root", user):
+            steps.append(("user/add", {"name": name, "password": password}))
+            steps.append(("role/add", {"name": name}))
+            steps.append(("user/grant", {"user": name, "role": name}))
+        permission = {"permType": "READWRITE", "key": key, "range_end": range_end}
+        for path, body in (*steps, ("role/grant", {"name": user, "perm": permission}), ("enable", {})):
+            self._post(self.endpoints[0], f"/v3/auth/{path}", body, START_TIMEOUT_S)
+        self._log_in(self.endpoints[0])
+
+    def _log_in(self, endpoint: str) -> None:
+        self.token = ""
+        self.token = json.loads(self._post(endpoint, "/v3/auth/authenticate", self._login, 5))["token"]
 
     def _post(self, endpoint: str, path: str, body: dict[str, Any], timeout_s: float = 0.5) -> bytes:
-        headers = {"Authorization": self._token} if self._token else {}
+        headers = {"Authorization": self.token} if self.token else {}
         request = urllib.request.Request(f"{endpoint}{path}", json.dumps(body).encode(), headers)
         with urllib.request.urlopen(request, timeout=timeout_s, context=self._tls) as response:
             return bytes(response.read())
 
     def _write(self, endpoint: str) -> bool:
         try:
-            self._post(endpoint, "/v3/kv/put", {"key": "YQ==", "value": "MQ=="})
+            if self._login:  # A restarted member has forgotten its tokens.
+                self._log_in(endpoint)
+            self._post(endpoint, "/v3/kv/put", {"key": base64.b64encode(self._key).decode(), "value": "MQ=="})
         except OSError:
             return False
         return True
@@ -134,7 +146,16 @@ class Etcd:
     def _generate(self, endpoints: Sequence[str], op: str, *options: str) -> list[str]:
         if not self._generator.exists():
             subprocess.run([PEERS / "build.sh", self._generator], check=True)
-        return [str(self._generator), "-op", op, "-endpoints", ",".join(endpoints), *options]
+        login = ":".join(self._login.values())
+        return [
+            str(self._generator),
+            "-op",
+            op,
+            "-endpoints",
+            ",".join(endpoints),
+            f"-login={login}",
+            *options,
+        ]
 
     def load(
         self, op: str, in_flight: int, seconds: float, *, keys: int = 1_000, value_bytes: int = 256

@@ -14,6 +14,7 @@ import os
 import re
 import selectors
 import socket
+import ssl
 import sys
 import zlib
 from contextlib import suppress
@@ -50,12 +51,15 @@ class Stream:
     def forget(self) -> None:
         """Discard the bookmarks that arrived while the other streams were being opened."""
         self.connection.setblocking(False)
-        with suppress(BlockingIOError):
+        with suppress(BlockingIOError, ssl.SSLWantReadError):
             while self.connection.recv(READ_BYTES):
                 pass
 
     def read(self) -> bool:
-        data = self.connection.recv(READ_BYTES)
+        try:
+            data = self.connection.recv(READ_BYTES)
+        except ssl.SSLWantReadError:  # Only part of a record has arrived.
+            return True
         self.checksum = zlib.crc32(data, self.checksum)
         self.size_bytes += len(data)
         if self.kept is not None:
@@ -63,9 +67,11 @@ class Stream:
         return bool(data)
 
 
-def open_stream(host: str, port: int, token: str, *, keep: bool) -> Stream:
+def open_stream(host: str, port: int, token: str, tls: ssl.SSLContext | None, *, keep: bool) -> Stream:
     """Open an event stream, and read it up to and including its first bookmark."""
     connection = socket.create_connection((host, port))
+    if tls:
+        connection = tls.wrap_socket(connection)
     connection.sendall(
         f"GET /v1/events HTTP/1.1\r\nHost: {host}:{port}\r\nAuthorization: Bearer {token}\r\n"
         "Accept-Encoding: gzip\r\n\r\n".encode()
@@ -128,8 +134,9 @@ def main() -> None:
     arguments = parser.parse_args()
     parts = urlsplit(arguments.endpoint)
     token = resolve([arguments.endpoint], None).token
+    tls = ssl._create_unverified_context() if parts.scheme == "https" else None  # noqa: S323, SLF001 - our own
     streams = [
-        open_stream(parts.hostname or "", parts.port or 0, token, keep=number == 0)
+        open_stream(parts.hostname or "", parts.port or 0, token, tls, keep=number == 0)
         for number in range(arguments.watchers)
     ]
     for stream in streams:

@@ -7,19 +7,23 @@ import asyncio
 import json
 import os
 import random
+import ssl
 import sys
 import time
 from collections.abc import Callable
 from functools import cache, partial
 from itertools import pairwise
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import raftos
 
-KEY = f"key-{os.getpid()}"
+KEY = f"lab/key-{os.getpid()}"
+"""Under the prefix of the team in `team.py`, as is the queue."""
 VALUE = b"x" * 100
-QUEUE = "items"
+QUEUE = "lab/items"
+STREAM = "items"
 
 
 class Order(NamedTuple):
@@ -44,12 +48,14 @@ def call_for(kind: str, address: str) -> Callable[[], object]:
     import grpc
 
     # The messages are encoded once, which is a little cheaper than a client library.
-    channel = grpc.insecure_channel(address.removeprefix("http://"), [("grpc.enable_http_proxy", 0)])
-    key_field = bytes([0x0A, len(KEY)]) + KEY.encode()
+    trust = grpc.ssl_channel_credentials(Path(os.environ["BENCH_ETCD_CERTIFICATE"]).read_bytes())
+    channel = grpc.secure_channel(address.removeprefix("https://"), trust, [("grpc.enable_http_proxy", 0)])
+    login = (("token", os.environ["BENCH_ETCD_TOKEN"]),)
+    key_field = bytes([0x0A, len(KEY) + 1]) + f"/{KEY}".encode()
     value_field = bytes([0x12, len(VALUE)]) + VALUE
     if kind == "etcd put":
-        return partial(channel.unary_unary("/etcdserverpb.KV/Put"), key_field + value_field)
-    return partial(channel.unary_unary("/etcdserverpb.KV/Range"), key_field)
+        return partial(channel.unary_unary("/etcdserverpb.KV/Put"), key_field + value_field, metadata=login)
+    return partial(channel.unary_unary("/etcdserverpb.KV/Range"), key_field, metadata=login)
 
 
 def time_calls(order: Order) -> list[float]:
@@ -83,8 +89,9 @@ async def consume_jetstream(order: Order) -> list[float]:
     import nats
 
     moments_s = [time.perf_counter()]
-    async with await nats.connect(order.address) as connection:
-        source = await connection.jetstream().pull_subscribe_bind("workers", QUEUE)
+    tls = ssl._create_unverified_context()  # noqa: S323, SLF001 - the benchmark's own servers
+    async with await nats.connect(order.address, tls=tls) as connection:
+        source = await connection.jetstream().pull_subscribe_bind("workers", STREAM)
         while time.time() < order.until_s:
             [message] = await source.fetch(1)
             await message.ack_sync(10)

@@ -1,4 +1,4 @@
-"""The Dask distributed baseline: runs `echo` on ten local workers with two threads each.
+"""The Dask distributed baseline: runs `echo` on ten local workers with two threads each, over TLS.
 
     python bench/peers/dask_tasks.py --tasks 1000
 
@@ -29,7 +29,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--tasks", type=int, default=1_000)
     tasks = parser.parse_args().tasks
-    cluster = LocalCluster(n_workers=WORKERS, threads_per_worker=THREADS, dashboard_address=None)
+    cluster = LocalCluster(
+        n_workers=WORKERS, threads_per_worker=THREADS, dashboard_address=None, security=True
+    )
     client = Client(cluster)
     client.gather(client.map(run_task, range(WORKERS * 10), pure=False))
     print("ready", flush=True)

@@ -29,11 +29,13 @@ import (
 
 	"go.etcd.io/etcd/clientv3"
 	"go.etcd.io/etcd/clientv3/concurrency"
+	"go.etcd.io/etcd/clientv3/namespace"
 	"go.etcd.io/etcd/pkg/logutil"
 	"go.uber.org/zap"
 )
 
 const (
+	teamPrefix      = "/lab/" // as in harness/team.py
 	maxConnections  = 8
 	rangeKeys       = 100
 	fanoutWatches   = 1000
@@ -58,6 +60,10 @@ func open(endpoint string) *clientv3.Client {
 	client, err := clientv3.New(config)
 	if err != nil {
 		log.Fatal(err)
+	}
+	if login != "" {
+		client.KV = namespace.NewKV(client.KV, teamPrefix)
+		client.Watcher = namespace.NewWatcher(client.Watcher, teamPrefix)
 	}
 	return client
 }
@@ -583,7 +589,7 @@ func main() {
 	prefix := flag.String("prefix", "", "of the keys that -count uses")
 	flag.IntVar(&keys, "keys", keys, "how many keys put and get use")
 	flag.IntVar(&connections, "connections", connections, "the most connections that the workers share")
-	flag.StringVar(&login, "login", login, "USER:PASSWORD")
+	flag.StringVar(&login, "login", login, "USER:PASSWORD of a member of the team, whose prefix all keys then get")
 	flag.Parse()
 	value := strings.Repeat("abcdefghijklmnopqrstuvwxyz", *size/26+1)[:*size]
 	list := strings.Split(*endpoints, ",")

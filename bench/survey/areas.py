@@ -29,9 +29,11 @@ from bench.survey import (
     mount,
     objects,
     queue,
+    results,
     services,
     sync,
     tasks,
+    teams,
     watches,
 )
 from bench.survey.lab import Lab, open_lab
@@ -40,20 +42,24 @@ from bench.survey.lab import Lab, open_lab
 class Area(NamedTuple):
     rows: Callable[[Lab], Iterator[Row]]
     programs: Sequence[str] = ()
+    agents: int = 0
+    """The isolated agents that run its tasks."""
 
 
 AREAS = {
-    "commands": Area(commands.rows, ["etcd", "etcdctl"]),
+    "commands": Area(commands.rows, ["etcd", "etcdctl"], agents=1),
     "keys": Area(keys.rows, ["etcd", "etcdctl", "go"]),
     "locks": Area(locks.rows, ["etcd", "etcdctl", "go"]),
     "watches": Area(watches.rows, ["etcd", "go"]),
     "queue": Area(queue.rows),
     "ledger": Area(ledger.rows),
     "chat": Area(chat.rows),
-    "tasks": Area(tasks.rows),
-    "logs": Area(logs.rows),
-    "jobs": Area(jobs.rows),
-    "services": Area(services.rows),
+    "tasks": Area(tasks.rows, agents=3),
+    "logs": Area(logs.rows, agents=3),
+    "jobs": Area(jobs.rows, agents=3),
+    "results": Area(results.rows, agents=3),
+    "teams": Area(teams.rows, agents=3),
+    "services": Area(services.rows, agents=3),
     "files": Area(files.rows, ["rsync"]),
     "objects": Area(objects.rows, ["weed", "rclone"]),
     "fsspec": Area(fsspec_files.rows),
@@ -76,7 +82,7 @@ def rows(root: Path, names: Sequence[str], *, is_quick: bool) -> Iterator[Row]:
     for name in names:
         began_s = time.perf_counter()
         try:
-            with open_lab(root / name, is_quick=is_quick) as lab:
+            with open_lab(root / name, agents=AREAS[name].agents, is_quick=is_quick) as lab:
                 for row in AREAS[name].rows(lab):
                     wanted = None if is_quick else row.wanted  # The bounds do not hold for tiny inputs.
                     yield replace(row, what=f"{name}: {row.what}", wanted=wanted)

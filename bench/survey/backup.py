@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from collections.abc import Iterator
 
@@ -47,6 +48,7 @@ def backups(lab: Lab, tree: str, contents: Contents, what: str) -> Iterator[Row]
 
 
 def rows(lab: Lab) -> Iterator[Row]:
+    os.environ["RAFTOS_HOME"] = str(lab.cluster.folder)  # Only an admin creates backups.
     (lab.folder / "password").write_text("survey")
     lab.run("restic init --repo empty --password-file password")
     count = lab.size(5_000)
@@ -61,6 +63,6 @@ def rows(lab: Lab) -> Iterator[Row]:
     )
     megabytes = lab.size(200)
     name, content = make_file(lab, megabytes)
-    lab.run(f"raftos fs put {name} /{tree}/{name}", f"mv {name} {tree}")
+    lab.run(f"raftos fs put {name} /{tree}/large", f"mv {name} {tree}/large")
     wait_replicated(lab)
-    yield from backups(lab, tree, {**contents, name: content}, f"those and {megabytes} MB")
+    yield from backups(lab, tree, {**contents, "large": content}, f"those and {megabytes} MB")

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import closing
 
 from bench.harness.figures import Row
+from bench.harness.team import USER
 from bench.survey.lab import IN_FLIGHT, Lab, concurrently, returns
 from bench.survey.timing import Stopwatch, Trial, expect
 
@@ -18,15 +19,15 @@ SEARCHES = 20
 
 
 def prose(count: int) -> list[str]:
-    """Return messages of a dozen words. Each contains `said` once, and some mention `reader`."""
+    """Return messages of a dozen words. Each contains `said` once, and some mention the user."""
     chooser = random.Random(count)
     texts = [" ".join(["said", *chooser.choices(WORDS, k=11)]) for _ in range(count)]
-    texts[::MENTION_EVERY] = [f"{text} @reader" for text in texts[::MENTION_EVERY]]
+    texts[::MENTION_EVERY] = [f"{text} @{USER}" for text in texts[::MENTION_EVERY]]
     return texts
 
 
 def new_room(lab: Lab) -> str:
-    room = lab.name()
+    room = lab.label()
     lab.client.chat.create(room)
     return room
 
@@ -80,11 +81,11 @@ def reads(lab: Lab, room: str, count: int) -> Iterator[Row]:
     for command, ours in {
         "history": history,
         "history -o json": lab.prints(f"raftos chat history {room} -o json", "said", count),
-        "unread": lab.prints("raftos chat unread --as reader", "said", count),
-        "unread --mentions": lab.prints("raftos chat unread --as reader --mentions", "said", mentions),
+        "unread": lab.prints("raftos chat unread", "said", count),
+        "unread --mentions": lab.prints("raftos chat unread --mentions", "said", mentions),
     }.items():
         yield lab.row(f"`chat {command}` of {count:,} messages, against `kv ls -o json`", ours, keys)
-    rooms = lab.prints("raftos chat rooms --as reader -o json", f'"unread":{count},"mentions":{mentions}')
+    rooms = lab.prints("raftos chat rooms -o json", f'"unread":{count},"mentions":{mentions}')
     yield lab.row(f"`chat rooms` with {count:,} unread, against `chat history --last 1`", rooms, newest)
 
 

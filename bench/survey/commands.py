@@ -8,13 +8,13 @@ from collections.abc import Iterator
 
 from bench.harness.figures import Row
 from bench.survey.etcd_peer import etcd_peer
-from bench.survey.lab import Lab
+from bench.survey.lab import KV_PUT, Lab
 
 
 def rows(lab: Lab) -> Iterator[Row]:
     python = lab.prints(f"{shlex.quote(sys.executable)} -c 'print(1)'", "1")
     for command, text in {
-        "kv put key value": "key: version",
+        "kv put lab/key value": "key: version",
         "status": "follower",
         "--help": "Usage:",
     }.items():
@@ -23,17 +23,17 @@ def rows(lab: Lab) -> Iterator[Row]:
         yield lab.bounded_row(
             f"`raftos {command}`, against a bare Python", ours, python, rounds=15, max_ratio=8
         )
-    lab.client.files.put("/folder/file.txt", b"text")
-    lab.client.secrets.set("password", "text")
+    lab.client.files.put("/lab/folder/file.txt", b"text")
+    lab.client.secrets.set("lab/password", "text")
     lab.client.tasks.wait(lab.client.tasks.submit(["true"]).id)
     with etcd_peer(lab) as peer:
-        put = lab.prints(f"{peer.etcdctl} put key value", "OK")
-        yield lab.row("`kv put`, against etcdctl", lab.prints("raftos kv put key value", "key: version"), put)
-        get = lab.prints(f"{peer.etcdctl} get key", "value")
+        put = lab.prints(f"{peer.etcdctl} put /lab/key value", "OK")
+        yield lab.row("`kv put`, against etcdctl", lab.prints(KV_PUT, "key: version"), put)
+        get = lab.prints(f"{peer.etcdctl} get /lab/key", "value")
         for command, text in {
-            "kv get key": "value",
-            "fs ls /folder": "file.txt",
-            "fs cat /folder/file.txt": "text",
+            "kv get lab/key": "value",
+            "fs ls /lab/folder": "file.txt",
+            "fs cat /lab/folder/file.txt": "text",
             "task ls": "succeeded",
             "secret ls": "password",
         }.items():

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, nullcontext
 from typing import NamedTuple
 
-from bench.harness.etcd import Etcd
 from bench.harness.figures import Row
 from bench.harness.network import PEERS
+from bench.harness.team import ETCD_PREFIX, PASSWORD, USER, TeamEtcd
 from bench.survey.lab import Lab
 from bench.survey.timing import Stopwatch, Trial, deadline, expect
 
@@ -27,7 +27,7 @@ class Batch(NamedTuple):
 class EtcdPeer:
     """Both systems are called at their leader."""
 
-    def __init__(self, lab: Lab, etcd: Etcd) -> None:
+    def __init__(self, lab: Lab, etcd: TeamEtcd) -> None:
         self._lab = lab
         self._endpoint = etcd.endpoints[etcd.leader()]
         status = json.loads(lab.cluster.cli("dev", "status", "-o", "json"))
@@ -35,6 +35,7 @@ class EtcdPeer:
         self._gateway = gateways[status["leader"]]
         self._program = lab.folder.parent / "etcd_load"
         self.etcdctl = f"etcdctl --endpoints {self._endpoint} --command-timeout 60s"
+        self.etcdctl += f" --cacert {etcd.certificate} --user {USER}:{PASSWORD}"
 
     def trial(self, batch: Batch) -> Trial:
         return lambda watch: self._run(self._endpoint, batch, self._lab.name(), watch)
@@ -50,13 +51,14 @@ class EtcdPeer:
         """Write keys to etcd under a new prefix, and return it."""
         prefix = f"{self._lab.name()}/"
         self._run(self._endpoint, Batch("load", count), prefix, watch)
-        return prefix
+        return ETCD_PREFIX + prefix
 
     def _run(self, endpoint: str, batch: Batch, prefix: str, watch: Stopwatch | None) -> None:
         if not self._program.exists():
             subprocess.run([PEERS / "build.sh", self._program], check=True)
         command = [str(self._program), f"-endpoints={endpoint}", f"-prefix={prefix}", f"-op={batch.op}"]
         command += [f"-count={batch.times}", f"-in-flight={batch.in_flight}", f"-keys={batch.keys}"]
+        command.append(f"-login={USER}:{PASSWORD}")
         with (
             subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process,
             deadline(process),
@@ -72,6 +74,6 @@ class EtcdPeer:
 
 @contextmanager
 def etcd_peer(lab: Lab) -> Iterator[EtcdPeer]:
-    with closing(Etcd(lab.folder / "etcd")) as etcd:
+    with closing(TeamEtcd(lab.folder / "etcd")) as etcd:
         etcd.start()
         yield EtcdPeer(lab, etcd)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from bench.harness.figures import Row
+from bench.harness.team import TEAM
 from bench.survey.inputs import copies_tree, expect_stored, make_file, make_tree, wait_replicated
 from bench.survey.lab import Lab
 from bench.survey.timing import Stopwatch, Trial, expect
@@ -42,7 +43,7 @@ def trees(lab: Lab, count: int) -> Iterator[Row]:
         name = lab.name()
         lab.client.files.cp_tree(f"/{tree}", f"/{name}")
         lab.run(f"raftos fs rm -r /{name}", watch=watch)
-        expect([entry for entry in lab.client.files.ls("/") if entry.name == name], [])
+        expect([entry for entry in lab.client.files.ls(f"/{TEAM}") if name == f"{TEAM}/{entry.name}"], [])
 
     def remove_locally(watch: Stopwatch) -> None:
         name = lab.name()

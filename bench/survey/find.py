@@ -31,7 +31,7 @@ def searches(lab: Lab, count: int) -> Iterator[Row]:
 def difference(lab: Lab, count: int) -> Row:
     lines = [f"line {number}\n" for number in range(count)]
     (lab.folder / "old").write_text("".join(lines))
-    lab.run("raftos fs put old /old")
+    lab.run("raftos fs put old /lab/old")
     lines[count // 2] = "edited\n"
     (lab.folder / "new").write_text("".join(lines))
 
@@ -39,7 +39,7 @@ def difference(lab: Lab, count: int) -> Row:
         return lambda watch: expect(lab.run(line, watch=watch, code=1).count(b"\n+edited\n"), 1)
 
     what = f"`fs diff` of {count:,} lines, against a local diff"
-    return lab.row(what, finds_edit("raftos fs diff /old new"), finds_edit("diff -u old new"))
+    return lab.row(what, finds_edit("raftos fs diff /lab/old new"), finds_edit("diff -u old new"))
 
 
 def rows(lab: Lab) -> Iterator[Row]:

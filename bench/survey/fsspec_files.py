@@ -47,18 +47,18 @@ def tree(lab: Lab, fs: Any, count: int) -> Iterator[Row]:
 def large_file(lab: Lab, fs: Any) -> Iterator[Row]:
     megabytes = lab.size(100)
     content = os.urandom(megabytes * MB)
-    lab.client.files.put("/large", content)
+    lab.client.files.put("/lab/large", content)
     wait_replicated(lab)
     starts = random.Random(0).choices(range(len(content) - READ_BYTES), k=READS)
 
     def read_all() -> object:
-        with fs.open("/large") as file:
+        with fs.open("/lab/large") as file:
             return file.read()
 
     def reads_ranges(open_file: Callable[[str], Any]) -> Trial:
         def read() -> list[bytes]:
             pieces = []
-            with open_file("/large") as file:
+            with open_file("/lab/large") as file:
                 for start in starts:
                     file.seek(start)
                     pieces.append(file.read(READ_BYTES))
@@ -66,7 +66,7 @@ def large_file(lab: Lab, fs: Any) -> Iterator[Row]:
 
         return returns(read, [content[start : start + READ_BYTES] for start in starts])
 
-    cat = returns(lambda: lab.client.files.cat("/large"), content)
+    cat = returns(lambda: lab.client.files.cat("/lab/large"), content)
     yield lab.row(f"reading {megabytes} MB, against `files.cat`", returns(read_all, content), cat)
     what = f"{READS} random reads of 4 KiB, against `files.open`"
     yield lab.row(what, reads_ranges(fs.open), reads_ranges(lab.client.files.open))

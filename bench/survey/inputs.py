@@ -36,10 +36,10 @@ def make_tree(lab: Lab, count: int) -> tuple[str, Contents]:
     return name, contents
 
 
-def store_tree(lab: Lab, count: int, parent: str = "") -> tuple[str, Contents]:
+def store_tree(lab: Lab, count: int) -> tuple[str, Contents]:
     """Like `make_tree`, and upload the directory under the same name."""
     name, contents = make_tree(lab, count)
-    lab.client.files.put_tree(f"{parent}/{name}", lab.folder / name)
+    lab.client.files.put_tree(f"/{name}", lab.folder / name)
     wait_replicated(lab)
     return name, contents
 
@@ -53,7 +53,7 @@ def make_file(lab: Lab, megabytes: int) -> tuple[str, bytes]:
 
 def wait_replicated(lab: Lab) -> None:
     """Wait for the last replicas, so that the next trial does not compete with their transfer."""
-    wait_until("the files are replicated", lambda: lab.client.files.fsck().clean, TIMEOUT_S, poll_s=0.1)
+    wait_until("the files are replicated", lambda: lab.admin.files.fsck().clean, TIMEOUT_S, poll_s=0.1)
 
 
 def read_tree(directory: Path) -> Contents:

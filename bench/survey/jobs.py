@@ -12,10 +12,9 @@ from bench.survey.timing import Stopwatch, expect
 
 
 def arrays(lab: Lab) -> Iterator[Row]:
-    script = lab.folder / "job.sh"
-    script.write_text("echo finished\n")
+    (lab.folder / "job.sh").write_text("echo finished\n")
     job = "raftos run job.sh"
-    task = f"raftos task submit --wait {{}} -- sh {script}"
+    task = "raftos task submit --wait {} -- sh -c 'echo finished'"
     lab.run(job)
     yield lab.row(
         "one job, against a plain task", lab.prints(job, "finished"), lab.prints(task.format(""), "finished")
@@ -38,12 +37,12 @@ def stored_files(lab: Lab) -> Iterator[Row]:
     job = f"raftos run copy.sh --each-file '/{tree}/*/*.txt'"
     bare = lab.prints(f"raftos run job.sh --count {count}", "finished", count)
     folder = lab.name()
-    name = lab.name()
+    name = lab.label()
 
     def store(watch: Stopwatch) -> None:
         nonlocal folder, name
         folder = lab.name()
-        name = lab.name()
+        name = lab.label()
         lab.run(f"{job} --name {name} --output-to /{folder} -- {{}}", watch=watch)
         expect_stored(lab, f"/{folder}", outputs)
 
@@ -70,7 +69,7 @@ def checkpoints(lab: Lab) -> Iterator[Row]:
         f'for step in $(seq {count}); do echo $step > "$RAFTOS_CHECKPOINT/step" && {{}} && echo saved; done\n'
     )
     (lab.folder / "save.sh").write_text(loop.format("raftos-checkpoint"))
-    (lab.folder / "put.sh").write_text(loop.format('raftos fs put "$RAFTOS_CHECKPOINT/step" /step'))
+    (lab.folder / "put.sh").write_text(loop.format('raftos fs put "$RAFTOS_CHECKPOINT/step" /lab/step'))
     yield lab.row(
         f"a job with {count} checkpoints, against one with `fs put`",
         lab.prints("raftos run save.sh", "saved", count),

@@ -5,12 +5,13 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from contextlib import closing
-from http.client import HTTPConnection
+from http.client import HTTPSConnection
 from urllib.parse import urlsplit
 
 from bench.harness.figures import Row
+from bench.harness.team import UNVERIFIED
 from bench.survey.etcd_peer import Batch, EtcdPeer, etcd_peer
-from bench.survey.lab import IN_FLIGHT, TIMEOUT_S, VALUE, Lab, concurrently, returns
+from bench.survey.lab import IN_FLIGHT, ONE, TIMEOUT_S, VALUE, Lab, concurrently, returns
 from bench.survey.timing import Stopwatch, expect
 from raftos.client import AsyncClient, Compare, TxnPut
 
@@ -20,7 +21,7 @@ def sdk(lab: Lab, peer: EtcdPeer) -> Iterator[Row]:
     many = lab.size(5_000)
 
     async def get(client: AsyncClient, _: int) -> None:
-        expect((await client.kv.get("one")).value, VALUE)
+        expect((await client.kv.get(ONE)).value, VALUE)
 
     def transact(watch: Stopwatch) -> None:
         prefix = lab.name()
@@ -49,7 +50,7 @@ def http(lab: Lab, peer: EtcdPeer) -> Iterator[Row]:
     token = lab.cluster.cli("token", "show").strip()
     headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
     address = urlsplit(lab.cluster.nodes()[0].endpoint).netloc
-    with closing(HTTPConnection(address, timeout=TIMEOUT_S)) as connection:
+    with closing(HTTPSConnection(address, timeout=TIMEOUT_S, context=UNVERIFIED)) as connection:
 
         def call(method: str, path: str, body: bytes | None, field: str) -> object:
             connection.request(method, path, body, headers)
@@ -60,7 +61,7 @@ def http(lab: Lab, peer: EtcdPeer) -> Iterator[Row]:
             return [call("POST", "/v1/kv/put", body, "version") for _ in range(count)]
 
         def get() -> list[object]:
-            return [call("GET", "/v1/kv/get?key=one", None, "value") for _ in range(count)]
+            return [call("GET", f"/v1/kv/get?key={ONE}", None, "value") for _ in range(count)]
 
         for op, ours in (
             ("put", returns(put, list(range(1, count + 1)))),

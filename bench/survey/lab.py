@@ -17,7 +17,7 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from bench.harness.figures import Row
-from bench.harness.raftos_cluster import Raftos
+from bench.harness.team import TEAM, TeamRaftos
 from bench.survey.timing import Stopwatch, Trial, compare, deadline, expect
 from raftos.client import AsyncClient, Client, TxnPut
 
@@ -27,17 +27,23 @@ TIMEOUT_S = 60
 SETTLE_S = 1.0
 """New members are still starting their agents after the first write, which would slow the first row."""
 VALUE = b"v" * 256
+ONE = f"{TEAM}/one"
+WARM = f"{TEAM}/warm"
+KV_PUT = f"raftos kv put {TEAM}/key value"
 TXN_KEYS = 100
 """As in `peers/etcd_load.go`."""
 
 
 class Lab:
-    """Commands run in `folder`, and find the cluster through the environment."""
+    """Commands run in `folder` as a team's member, and find the cluster through the environment."""
 
-    def __init__(self, folder: Path, cluster: Raftos, client: Client, *, is_quick: bool) -> None:
+    def __init__(
+        self, folder: Path, cluster: TeamRaftos, client: Client, admin: Client, *, is_quick: bool
+    ) -> None:
         self.folder = folder
         self.cluster = cluster
         self.client = client
+        self.admin = admin
         self._is_quick = is_quick
         self._member_pids = cluster.pids()
         self._numbers = itertools.count(1000)
@@ -51,8 +57,12 @@ class Lab:
         return [self.size(large)] if self._is_quick else [small, large]
 
     def name(self) -> str:
-        """Return an unused name, which is not a prefix of another."""
-        return f"n{next(self._numbers)}"
+        """Return an unused name of the team for a key or a path. It is not a prefix of another."""
+        return f"{TEAM}/n{next(self._numbers)}"
+
+    def label(self) -> str:
+        """Return an unused name of the team for a room, a service, a trigger or a task."""
+        return self.name().replace("/", "--")
 
     def row(self, what: str, ours: Trial, peer: Trial) -> Row:
         return compare(what, (ours, peer), self._member_pids, 1 if self._is_quick else None)
@@ -119,8 +129,8 @@ class Lab:
 
     def gets(self, count: int) -> Trial:
         """Return the trial of one get after another: the yardstick for other reads."""
-        self.client.kv.put("one", VALUE)
-        return returns(lambda: [self.client.kv.get("one").value for _ in range(count)], [VALUE] * count)
+        self.client.kv.put(ONE, VALUE)
+        return returns(lambda: [self.client.kv.get(ONE).value for _ in range(count)], [VALUE] * count)
 
 
 def returns(work: Callable[[], object], wanted: object) -> Trial:
@@ -149,7 +159,7 @@ def concurrently(
 
     async def main() -> None:
         async with AsyncClient(timeout_s=TIMEOUT_S) as client:
-            await client.kv.put("warm", "")
+            await client.kv.put(WARM, "")
             with watch:
                 await asyncio.gather(*(work(client) for _ in range(in_flight)))
 
@@ -157,7 +167,7 @@ def concurrently(
 
 
 @contextmanager
-def open_lab(folder: Path, *, is_quick: bool) -> Iterator[Lab]:
+def open_lab(folder: Path, *, agents: int, is_quick: bool) -> Iterator[Lab]:
     """Start a cluster in `folder`, and point this process and its children at it alone."""
     environment = {
         name: value for name, value in os.environ.items() if not name.startswith(("RAFTOS_", "AWS_"))
@@ -165,14 +175,17 @@ def open_lab(folder: Path, *, is_quick: bool) -> Iterator[Lab]:
     environment.pop("PYTHONDONTWRITEBYTECODE", None)  # Every command would compile its modules.
     environment |= {
         "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
-        "RAFTOS_HOME": str(folder / "home"),
         "RESTIC_CACHE_DIR": str(folder / "restic-cache"),
         "AWS_EC2_METADATA_DISABLED": "true",
     }
-    with patch.dict(os.environ, environment, clear=True), closing(Raftos(folder / "home")) as cluster:
-        cluster.set_variable("RAFTOS_ETCD_OPEN", "true")
+    with patch.dict(os.environ, environment, clear=True), closing(TeamRaftos(folder / "home")) as cluster:
         cluster.start("--etcd")
-        with Client(timeout_s=TIMEOUT_S) as client:
-            client.kv.put("warm", "")
+        cluster.add_agents(agents)
+        os.environ["RAFTOS_HOME"] = str(cluster.home)
+        (folder / TEAM).mkdir()
+        endpoints = [node.endpoint for node in cluster.nodes()]
+        admin_token = cluster.admin.cli("token", "show").strip()
+        with Client(timeout_s=TIMEOUT_S) as client, Client(endpoints, token=admin_token) as admin:
+            client.kv.put(WARM, "")
             time.sleep(SETTLE_S)
-            yield Lab(folder, cluster, client, is_quick=is_quick)
+            yield Lab(folder, cluster, client, admin, is_quick=is_quick)

@@ -5,19 +5,23 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from bench.harness.figures import Row
+from bench.harness.team import USER
 from bench.survey.lab import IN_FLIGHT, Lab, concurrently
 from bench.survey.timing import Stopwatch, expect
+
+MINT = f"{USER}/mint"
+"""A team has no accounts."""
 
 
 def rows(lab: Lab) -> Iterator[Row]:
     ledger = lab.client.ledger
-    ledger.open("mint", floor=-(10**9))
+    lab.admin.ledger.open(MINT, floor=-(10**9))
     few = lab.size(200)
     many = lab.size(5_000)
     accounts = []
 
     def open_account() -> str:
-        accounts.append(lab.name())
+        accounts.append(f"{USER}/{lab.label()}")
         ledger.open(accounts[-1])
         return accounts[-1]
 
@@ -25,12 +29,12 @@ def rows(lab: Lab) -> Iterator[Row]:
         account = open_account()
         with watch:
             for _ in range(few):
-                ledger.transfer("mint", account, 1)
+                ledger.transfer(MINT, account, 1)
         expect(ledger.balance(account).balance, few)
 
     def transfer_concurrently(watch: Stopwatch) -> None:
         account = open_account()
-        concurrently(watch, many, lambda client, _: client.ledger.transfer("mint", account, 1))
+        concurrently(watch, many, lambda client, _: client.ledger.transfer(MINT, account, 1))
         expect(ledger.balance(account).balance, many)
 
     yield lab.row(f"{few} transfers, against puts", transfer, lab.puts(few))
@@ -42,6 +46,8 @@ def rows(lab: Lab) -> Iterator[Row]:
         lab.prints(f"raftos kv ls {lab.store_keys(many)}", "key-", many),
     )
     # The number of rounds above varies, so both sides get the ledger's actual size.
+    lab.admin.access.set_policy("auditor", read=["ledger:"])
+    lab.admin.access.attach_policy("auditor", f"user:{USER}")
     blocks = ledger.head().height
     keys = lab.prints(f"raftos kv export - --format jsonl --prefix {lab.store_keys(blocks)}", "key-", blocks)
 

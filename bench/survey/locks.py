@@ -42,6 +42,6 @@ def rows(lab: Lab) -> Iterator[Row]:
             yield peer.grpc_row(what, batch)
         yield lab.row(
             "`lock acquire -- CMD`, against etcdctl",
-            lab.prints("raftos lock acquire name -- echo inside", "inside"),
-            lab.prints(f"{peer.etcdctl} lock name echo inside", "inside"),
+            lab.prints("raftos lock acquire lab/name -- echo inside", "inside"),
+            lab.prints(f"{peer.etcdctl} lock /lab/name echo inside", "inside"),
         )

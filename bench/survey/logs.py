@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from bench.harness.figures import Row
 from bench.survey.inputs import MB
-from bench.survey.lab import Lab, returns
+from bench.survey.lab import KV_PUT, Lab, returns
 
 LINE = b"a line of a log, of about the usual length, with the number 1234567 in it\n"
 
@@ -15,9 +15,10 @@ def output(lab: Lab, megabytes: int) -> Iterator[Row]:
     lines = megabytes * MB // len(LINE)
     file = lab.folder / "log"
     file.write_bytes(LINE * lines)
-    name = lab.name()
+    name = lab.label()
     cat = lab.prints("cat log", LINE, lines)
-    submit = f"raftos task submit --name {name} --output-limit 1GiB --wait -- cat {file}"
+    prints = f"yes {LINE.decode().strip()} | head -n {lines}"  # An isolated task cannot read the file.
+    submit = f"raftos task submit --name {name} --output-limit 1GiB --wait -- sh -c '{prints}'"
     yield lab.row(
         f"`task submit --wait` with {megabytes} MB, against cat", lab.prints(submit, LINE, lines), cat
     )
@@ -27,7 +28,7 @@ def output(lab: Lab, megabytes: int) -> Iterator[Row]:
     yield lab.row(
         f"`logs --tail 10` of {megabytes} MB, against `kv put`",
         lab.prints(f"raftos logs {name} --tail 10", LINE, 10),
-        lab.prints("raftos kv put key value", "key: version"),
+        lab.prints(KV_PUT, "key: version"),
     )
     task = next(iter(lab.client.tasks.list(name=name))).id
     read = returns(lambda: sum(len(piece.data) for piece in lab.client.tasks.logs(task)), lines * len(LINE))

@@ -8,9 +8,11 @@ from __future__ import annotations
 import os
 import random
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
 from bench.files.mount import mounted, rclone
 from bench.harness.figures import Row
+from bench.harness.team import TEAM
 from bench.survey.inputs import expect_stored, make_file, make_tree, store_tree, wait_replicated
 from bench.survey.lab import Lab
 from bench.survey.timing import Stopwatch, expect
@@ -32,22 +34,23 @@ def row(lab: Lab, what: str, trial: MountTrial) -> Row:
 def new_copy(lab: Lab, mount: str, name: str, copy: Callable[[str, str], object]) -> str:
     """Copy a stored file or folder within the cluster, and return the copy's path once the mount shows it."""
     new = lab.name()
-    copy(f"/data/{name}", f"/data/{new}")
-    wait_until("the mount shows the copy", (lab.folder / mount / new).exists)
-    return f"{mount}/{new}"
+    copy(f"/{name}", f"/{new}")
+    path = mount + new.removeprefix(TEAM)
+    wait_until("the mount shows the copy", (lab.folder / path).exists)
+    return path
 
 
 def small_files(lab: Lab) -> Iterator[Row]:
     few = lab.size(200)
     many = lab.size(5_000)
-    small_tree, contents = store_tree(lab, few, "/data")
-    large_tree, _ = store_tree(lab, many, "/data")
+    small_tree, contents = store_tree(lab, few)
+    large_tree, _ = store_tree(lab, many)
 
     def untar(watch: Stopwatch, mount: str) -> None:
         tree, files = make_tree(lab, few)
-        lab.run(f"tar cf tree.tar {tree}")
+        lab.run(f"tar cf tree.tar -C {TEAM} {Path(tree).name}")
         lab.run(f"tar xf tree.tar --no-same-owner -C {mount}", watch=watch)
-        expect_stored(lab, f"/data/{tree}", files)
+        expect_stored(lab, f"/{tree}", files)
 
     def grep(watch: Stopwatch, mount: str) -> None:
         copy = new_copy(lab, mount, small_tree, lab.client.files.cp_tree)
@@ -71,7 +74,7 @@ def large_file(lab: Lab) -> Iterator[Row]:
         nonlocal name, content
         name, content = make_file(lab, megabytes)
         lab.run(f"cp {name} {mount}", watch=watch)
-        expect(lab.client.files.cat(f"/data/{name}"), content)
+        expect(lab.client.files.cat(f"/{name}"), content)
         wait_replicated(lab)
 
     def read(watch: Stopwatch, mount: str) -> None:
@@ -89,10 +92,10 @@ def large_file(lab: Lab) -> Iterator[Row]:
 
 
 def rows(lab: Lab) -> Iterator[Row]:
-    lab.client.files.mkdir("/data")
+    lab.client.files.mkdir(f"/{TEAM}")
     with (
-        mounted(lab.folder / "ours", "raftos", "fs", "mount", "/data"),
-        rclone(lab.client, lab.folder / "peer", "off"),
+        mounted(lab.folder / "ours", "raftos", "fs", "mount", f"/{TEAM}"),
+        rclone(lab.client, lab.folder / "peer", "off", TEAM),
     ):
         yield from small_files(lab)
         yield from large_file(lab)

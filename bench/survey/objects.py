@@ -9,7 +9,7 @@ import os
 import random
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
-from http.client import HTTPConnection
+from http.client import HTTPSConnection
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
@@ -18,12 +18,11 @@ from botocore.config import Config
 
 from bench.files.seaweedfs import Remote, remote_of, seaweedfs
 from bench.harness.figures import Row
+from bench.harness.team import TEAM, UNVERIFIED
 from bench.survey.inputs import FILE_BYTES, MB, make_file, make_tree, wait_replicated
 from bench.survey.lab import TIMEOUT_S, Lab, returns
 from bench.survey.timing import Stopwatch, Trial, expect
 
-BUCKET = "bench"
-"""`Remote.wait_writable` creates it."""
 RANGES = 100
 LISTINGS = 10
 
@@ -52,13 +51,15 @@ class Store:
         remote.wait_writable()
 
     def sign(self, operation: str, **parameters: str) -> str:
-        url = urlsplit(self._signer.generate_presigned_url(operation, {"Bucket": BUCKET, **parameters}))
+        in_bucket = {name: value.removeprefix(f"{TEAM}/") for name, value in parameters.items()}
+        url = urlsplit(self._signer.generate_presigned_url(operation, {"Bucket": TEAM, **in_bucket}))
         return f"{url.path}?{url.query}"
 
     def send(self, requests: Sequence[Request]) -> list[bytes]:
         """Return the bodies of the responses."""
         bodies = []
-        with closing(HTTPConnection(urlsplit(self._remote.endpoint).netloc, timeout=TIMEOUT_S)) as connection:
+        address = urlsplit(self._remote.endpoint).netloc
+        with closing(HTTPSConnection(address, timeout=TIMEOUT_S, context=UNVERIFIED)) as connection:
             for request in requests:
                 connection.request(*request)
                 response = connection.getresponse()
@@ -105,8 +106,8 @@ class Store:
         return returns(lambda: [page.count(b"<Key>") for page in self.send(requests)], [count] * LISTINGS)
 
     def upload(self, name: str) -> None:
-        """Copy a local file or directory to the same name in the bucket."""
-        self._remote.seconds("copyto", self._lab.folder / name, f"r:{BUCKET}/{name}")
+        """Copy a local file or directory to the stored path of its name."""
+        self._remote.seconds("copyto", self._lab.folder / name, f"r:{name}")
 
     def uploads(self, megabytes: int) -> Trial:
         def trial(watch: Stopwatch) -> None:
@@ -127,15 +128,13 @@ def small(lab: Lab, ours: Store, peer: Store) -> Iterator[Row]:
     contents = {f"{tree}/{path}": files[path] for path in sorted(files)[:count]}
 
     def put(watch: Stopwatch) -> None:
-        new = {f"/{BUCKET}/{lab.name()}": os.urandom(FILE_BYTES) for _ in range(count)}
+        new = {f"/{lab.name()}": os.urandom(FILE_BYTES) for _ in range(count)}
         with watch:
             for path, content in new.items():
                 lab.client.files.put(path, content)
         expect([lab.client.files.cat(path) for path in new], list(new.values()))
 
-    cat = returns(
-        lambda: [lab.client.files.cat(f"/{BUCKET}/{key}") for key in contents], list(contents.values())
-    )
+    cat = returns(lambda: [lab.client.files.cat(f"/{key}") for key in contents], list(contents.values()))
     prefix = f"{tree}/"
     for what, own_trial, peer_trial in (
         (f"{count} small puts, S3", ours.puts(count), peer.puts(count)),
@@ -164,11 +163,11 @@ def large(lab: Lab, ours: Store, peer: Store) -> Iterator[Row]:
     peer.upload(name)
     wait_replicated(lab)
     headers = {"Authorization": f"Bearer {lab.cluster.cli('token', 'show').strip()}"}
-    request = Request("GET", f"/v1/files/content/{BUCKET}/{name}", headers=headers)
+    request = Request("GET", f"/v1/files/content/{name}", headers=headers)
     for interface, trial in {
         "S3": ours.gets({name: content}),
         "HTTP": returns(lambda: ours.send([request]), [content]),
-        "SDK": returns(lambda: lab.client.files.cat(f"/{BUCKET}/{name}"), content),
+        "SDK": returns(lambda: lab.client.files.cat(f"/{name}"), content),
     }.items():
         yield lab.row(
             f"a get of {megabytes} MB, {interface}, against SeaweedFS", trial, peer.gets({name: content})

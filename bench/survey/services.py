@@ -34,7 +34,7 @@ def rows(lab: Lab) -> Iterator[Row]:
     names = []
 
     def start(watch: Stopwatch) -> None:
-        names.append(lab.name())
+        names.append(lab.label())
         options = f"--replicas {replicas} --port http --check http:/ --drain 0s --wait"
         lab.run(f"raftos service run {names[-1]} {options} -- {shlex.join(PROGRAM)}", watch=watch)
         expect(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from bench.harness.figures import Row
-from bench.survey.lab import Lab, returns
+from bench.survey.lab import KV_PUT, Lab, returns
 
 
 def listing(lab: Lab, count: int) -> Iterator[Row]:
@@ -30,7 +30,7 @@ def rows(lab: Lab) -> Iterator[Row]:
     yield lab.row(
         "`task submit --wait`, against `kv put`",
         lab.prints("raftos task submit --wait -- echo done", "done"),
-        lab.prints("raftos kv put key value", "key: version"),
+        lab.prints(KV_PUT, "key: version"),
     )
     for count in lab.sizes(20, 500):
         (lab.folder / "items").write_text("item\n" * count)

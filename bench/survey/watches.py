@@ -9,7 +9,7 @@ from itertools import islice
 
 from bench.harness.figures import Row
 from bench.survey.etcd_peer import Batch, EtcdPeer, etcd_peer
-from bench.survey.lab import VALUE, Lab, returns
+from bench.survey.lab import VALUE, WARM, Lab, returns
 from bench.survey.timing import Stopwatch, deadline, expect
 
 
@@ -33,7 +33,7 @@ def live(lab: Lab, peer: EtcdPeer) -> Iterator[Row]:
 
 
 def catch_up(lab: Lab, peer: EtcdPeer, count: int) -> Iterator[Row]:
-    since = lab.client.kv.put("warm", "").revision
+    since = lab.client.kv.put(WARM, "").revision
     prefix = lab.store_keys(count)
 
     def through_sdk() -> int:

@@ -6,7 +6,7 @@ turn = 0
 
 function next_key()
   turn = turn + 1
-  return string.format("key-%012d", (turn * 104729) % 1000)
+  return string.format("lab/key-%012d", (turn * 104729) % 1000)
 end
 
 function done(summary, latency)
