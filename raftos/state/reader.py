@@ -126,13 +126,14 @@ class Reader:
 
         Events that `wants` accepts come with their contents, which are limited to about `most_bytes` too.
         """
-        self._ticks = 0
-        try:
-            self._reopen_if_replaced()
-            page = events.page(self._db, after_revision, most_bytes)
+
+        def read(db: sqlite3.Connection) -> events.Page:
+            page = events.page(db, after_revision, most_bytes)
             return events.with_contents(page, partial(self._content, wants), most_bytes) if wants else page
-        except sqlite3.Error as error:
-            raise self._unreadable(error) from error
+
+        # In one transaction, because each would otherwise lock and unlock the file for one content.
+        _, page = self.at_once(read)
+        return page
 
     def complete_contents(
         self, entries: Sequence[EventBatch], wants: Callable[[dict[str, Any]], bool]

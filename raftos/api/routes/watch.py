@@ -43,7 +43,7 @@ from raftos.api.routes.domains import consistency_of
 from raftos.common.background import Jobs
 from raftos.errors import Compacted, Denied, InvalidInput, LimitReached, NotReady, RaftosError, SlowWatcher
 from raftos.member.member import Member
-from raftos.member.policy.events import Audience, audience_of, check_watch, narrows_watch
+from raftos.member.policy.events import Audience, audience_of, check_watch, covers_watch, narrows_watch
 from raftos.member.policy.views import Views
 from raftos.rpc.base import Identity
 from raftos.state.domains.access.grants import Grants
@@ -150,11 +150,13 @@ class Streams:
     async def __call__(self, request: Request) -> StreamResponse:
         self._member.allow(request.who, "events")
         options = parse_watch_options(request)
-        check_watch(request.who.grants, options.wanted.topics, options.wanted.prefix, options.wanted.subject)
-        audience = audience_of(request.who, self._member.read_now)
-        options = msgspec.structs.replace(
-            options, wanted=msgspec.structs.replace(options.wanted, audience=audience)
-        )
+        wanted = options.wanted
+        check_watch(request.who.grants, wanted.topics, wanted.prefix, wanted.subject)
+        if not covers_watch(request.who.grants, wanted.topics, wanted.subject or wanted.prefix):
+            audience = audience_of(request.who, self._member.read_now)
+            options = msgspec.structs.replace(
+                options, wanted=msgspec.structs.replace(wanted, audience=audience)
+            )
         self._admit(request.who)
         if not options.stale:
             until = deadline(request, self._member.config.request_timeout_ms)

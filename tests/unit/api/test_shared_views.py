@@ -5,7 +5,7 @@ from collections import defaultdict
 from contextlib import AsyncExitStack
 
 from raftos.api.http import sse
-from raftos.member.policy.events import Audience
+from raftos.member.policy.events import Audience, covers_watch
 from raftos.member.policy.views import Views
 from raftos.state.domains.access.grants import Grants, compile_grants
 from tests.unit.api.restricted import run
@@ -25,7 +25,7 @@ def random_event(rng):
             {"type": "chat.posted", "room": name},
             {"type": "files.written", "path": name},
             {"type": "files.moved", "path": name, "to": rng.choice(NAMES), "kind": "file"},
-            {"type": "files.stored", "group": 1},
+            {"type": "files.stored", "group": 1, "upload": 1},
             {"type": "secrets.written", "name": name},
             {"type": "services.changed", "name": name},
             {"type": "quota.changed", "name": name},
@@ -55,6 +55,21 @@ def test_audiences_with_one_view_see_the_same_events():
         assert len(seen) < len(audiences)
         for first, *others in seen.values():
             assert others == [first] * len(others)
+
+
+def test_covered_watch_carries_only_what_its_audience_would_see():
+    rng = random.Random(2)
+    covered = 0
+    for _ in range(5_000):
+        audience = random_audience(rng)
+        topics = frozenset(random_event(rng)["type"] for _ in range(rng.randint(1, 2)))
+        wanted = sse.Filter(topics, rng.choice(["", "lock/", "lock//a", *NAMES]))
+        if covers_watch(audience.grants, topics, wanted.prefix):
+            covered += audience.grants.restricted
+            filtered = sse.Filter(topics, wanted.prefix, audience=audience)
+            for event in (random_event(rng) for _ in range(20)):
+                assert wanted.select(event) == filtered.select(event)
+    assert covered > 20
 
 
 async def next_event(watcher):
