@@ -101,23 +101,26 @@ class Etcd:
         permission = {"permType": "READWRITE", "key": key, "range_end": range_end}
         for path, body in (*steps, ("role/grant", {"name": user, "perm": permission}), ("enable", {})):
             self._post(self.endpoints[0], f"/v3/auth/{path}", body, START_TIMEOUT_S)
-        self._log_in(self.endpoints[0])
+        self.token = self._new_token(self.endpoints[0], user)
 
-    def _log_in(self, endpoint: str) -> None:
-        self.token = ""
-        self.token = json.loads(self._post(endpoint, "/v3/auth/authenticate", self._login, 5))["token"]
+    def _new_token(self, endpoint: str, user: str) -> str:
+        login = {**self._login, "name": user}
+        return str(json.loads(self._post(endpoint, "/v3/auth/authenticate", login, 5))["token"])
 
-    def _post(self, endpoint: str, path: str, body: dict[str, Any], timeout_s: float = 0.5) -> bytes:
-        headers = {"Authorization": self.token} if self.token else {}
+    def _post(
+        self, endpoint: str, path: str, body: dict[str, Any], timeout_s: float = 0.5, token: str = ""
+    ) -> bytes:
+        headers = {"Authorization": token} if token else {}
         request = urllib.request.Request(f"{endpoint}{path}", json.dumps(body).encode(), headers)
         with urllib.request.urlopen(request, timeout=timeout_s, context=self._tls) as response:
             return bytes(response.read())
 
     def _write(self, endpoint: str) -> bool:
         try:
-            if self._login:  # A restarted member has forgotten its tokens.
-                self._log_in(endpoint)
-            self._post(endpoint, "/v3/kv/put", {"key": base64.b64encode(self._key).decode(), "value": "MQ=="})
+            # A restarted member has forgotten its tokens.
+            token = self._new_token(endpoint, self._login["name"]) if self._login else ""
+            body = {"key": base64.b64encode(self._key).decode(), "value": "MQ=="}
+            self._post(endpoint, "/v3/kv/put", body, token=token)
         except OSError:
             return False
         return True
@@ -126,7 +129,8 @@ class Etcd:
         """Return the leader's 0-based index. Raises LookupError if there is none."""
         for number, endpoint in enumerate(self.endpoints):
             try:
-                body = self._post(endpoint, "/v3/maintenance/status", {})
+                token = self._new_token(endpoint, "root") if self._login else ""  # Only root may ask.
+                body = self._post(endpoint, "/v3/maintenance/status", {}, token=token)
             except OSError:
                 continue
             status = msgspec.json.decode(body, type=_Status)

@@ -40,7 +40,7 @@ def posts(lab: Lab) -> Iterator[Row]:
 
     def expect_posted(room: str, texts: list[str]) -> None:
         expect(sorted(message.text for message in chat.history(room)), sorted(texts))
-        chat.delete(room)
+        lab.admin.chat.delete(room)
 
     def post(watch: Stopwatch) -> None:
         room = new_room(lab)
@@ -126,4 +126,4 @@ def rows(lab: Lab) -> Iterator[Row]:
         lab.client.chat.send_many(room, texts)
         yield from reads(lab, room, count)
         yield from searches(lab, room, texts)
-        lab.client.chat.delete(room)
+        lab.admin.chat.delete(room)

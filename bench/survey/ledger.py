@@ -15,7 +15,9 @@ MINT = f"{USER}/mint"
 
 def rows(lab: Lab) -> Iterator[Row]:
     ledger = lab.client.ledger
-    lab.admin.ledger.open(MINT, floor=-(10**9))
+    ledger.open(MINT)
+    lab.admin.ledger.open("bank", floor=-(10**9))
+    lab.admin.ledger.transfer("bank", MINT, 10**9)
     few = lab.size(200)
     many = lab.size(5_000)
     accounts = []
