@@ -8,7 +8,7 @@ from bench.harness.figures import Row
 from bench.harness.team import TEAM
 from bench.survey.inputs import expect_stored, store_tree
 from bench.survey.lab import TIMEOUT_S, Lab
-from bench.survey.timing import Stopwatch, expect
+from bench.survey.timing import DEADLINE_S, Stopwatch, expect
 from tests.waiting import wait_until
 
 POLL_S = 0.01
@@ -17,9 +17,10 @@ POLL_S = 0.01
 def batch(lab: Lab, count: int) -> Iterator[Row]:
     tree, contents = store_tree(lab, count)
     folder = f"/{lab.name()}"
-    options = f"--team {TEAM} --each-file '/{tree}/*/*.txt' --output-to {folder}"
-    update = f"raftos run copy.sh {options} --update -- {{}}"
+    options = f"--team {TEAM} --each-file '/{tree}/*/*.txt'"
+    update = f"raftos run copy.sh {options} --output-to {folder} --update -- {{}}"
     one_job = lab.prints(f"raftos run job.sh --team {TEAM}", "finished")
+    trigger = lab.label()
     lab.run(update)
     expect_stored(lab, folder, {path.rpartition("/")[2]: content for path, content in contents.items()})
 
@@ -38,7 +39,11 @@ def batch(lab: Lab, count: int) -> Iterator[Row]:
         lab.run(update, watch=watch)
         expect(lab.client.files.cat(output), content)
 
+    def is_idle() -> bool:
+        return {task.state for task in lab.client.tasks.list(name=trigger)} == {"succeeded"}
+
     def arrives(watch: Stopwatch) -> None:
+        wait_until("the last run has ended", is_idle, TIMEOUT_S, poll_s=0.2)
         with watch:
             output, content = change()
             wait_until(
@@ -47,9 +52,9 @@ def batch(lab: Lab, count: int) -> Iterator[Row]:
 
     yield lab.row(f"`run --update` of {count} current items, against one job", unchanged, one_job)
     yield lab.row(f"`run --update` of one changed item in {count}, against one job", changed, one_job)
-    trigger = lab.label()
-    lab.run(f"raftos trigger add {trigger} --script copy.sh {options} --watch -- {{}}")
-    arrives(Stopwatch([]))
+    folder = f"/{lab.name()}"
+    lab.run(f"raftos trigger add {trigger} --script copy.sh {options} --output-to {folder} --watch -- {{}}")
+    wait_until("the first run has ended", is_idle, DEADLINE_S, poll_s=0.2)
     yield lab.row(f"one changed item in {count} under `--watch`, against one job", arrives, one_job)
     lab.run(f"raftos trigger rm {trigger}")
 
