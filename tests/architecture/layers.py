@@ -9,7 +9,10 @@ FOUNDATION = {
     "common.mounts", "common.part_files", "common.local_cluster", "common.disconnects", "common.patterns",
     "common.mentions",
 }  # fmt: skip
-SHARED = {"common.limits", "common.progress", "common.background", "common.backoff", "common.wording"}
+SHARED = {
+    "common.limits", "common.progress", "common.background", "common.backoff", "common.wording",
+    "common.pacing",
+}  # fmt: skip
 """Every part may import these."""
 VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
 MAY_IMPORT = {
@@ -136,7 +139,9 @@ MAY_IMPORT = {
         "consensus.base", "consensus.configuration", "consensus.journal", "common.pipeline", "state.command",
         "levels", "errors",
     },
-    "state": {"common.cron", "common.mentions", "levels", "config", "common.durable", "errors"},
+    "state": {
+        "common.cron", "common.mentions", "levels", "config", "common.durable", "common.system", "errors",
+    },
     "security.certificates": {"common.system", "config", "security.keys", "security.tls"},
     "security.acceptor": {"config", "security.tls"},
     "security.owner_certificate": {"common.textinput", "errors", "security.certificates", "security.tls"},
@@ -174,6 +179,7 @@ MAY_IMPORT = {
     "common.mounts": set(),
     "common.timers": set(),
     "common.limits": set(),
+    "common.pacing": set(),
     "common.progress": set(),
     "common.background": {"common.timers", "errors"},
     "common.backoff": set(),
