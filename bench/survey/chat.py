@@ -123,7 +123,7 @@ def rows(lab: Lab) -> Iterator[Row]:
     for count in lab.sizes(1_000, 50_000):
         room = new_room(lab)
         texts = prose(count)
-        lab.client.chat.send_many(room, texts)
+        lab.admin.chat.send_many(room, texts)  # The user's own messages would not be unread.
         yield from reads(lab, room, count)
         yield from searches(lab, room, texts)
         lab.admin.chat.delete(room)
