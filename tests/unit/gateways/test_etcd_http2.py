@@ -52,6 +52,20 @@ def test_calls_of_an_old_client_are_served(served, authority):
     served(scenario)
 
 
+def test_old_client_is_served_after_its_authority_left_the_header_table(served):
+    """Each call's timeout enters that table, as in Go, and evicts the oldest entry."""
+
+    async def scenario(_client, listener, _):
+        old = await listener.connect()
+        for number in range(100):
+            headers = {":authority": INVALID[2], "grpc-timeout": f"{30_000_000 + number}u"}
+            stream = old.start("KV/Range", **headers)
+            await old.send(stream, framed("RangeRequest", key=b"k"), end=True)
+            assert (await old.ended(stream))[0] == 0
+
+    served(scenario)
+
+
 def test_only_an_authenticated_client_gets_a_large_window(served):
     async def scenario(_client, listener, _):
         client = await listener.connect()
