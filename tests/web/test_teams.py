@@ -5,7 +5,7 @@ from urllib.parse import urljoin
 import pytest
 from playwright.sync_api import expect
 
-from tests.web.pages import call, check_layouts, chromium, press, tab, visit
+from tests.web.pages import call, check_layouts, chromium, fact, press, tab, visit
 from tests.web.people import add_team, add_user, open_as
 
 __all__ = ["chromium", "open_as", "tab"]  # Imported fixtures.
@@ -133,3 +133,23 @@ def test_owner_creates_a_token_for_the_team(tab, open_as, tmp_path):
     visit(page, "teams/tokened")
     press(page, "Revoke tokened--ci")
     expect(page.get_by_role("row", name="tokened--ci")).to_have_count(0)
+
+
+def test_admin_submits_a_task_for_any_team(tab):
+    add_team(tab, "night", {})
+    visit(tab, "tasks/")
+    tab.locator("[name=line]").fill("true")
+    tab.locator("[name=team]").select_option("night")
+    press(tab, "Run")
+    expect(fact(tab, "Submitted")).to_contain_text("by night")
+
+
+def test_task_for_a_team_that_its_user_has_left_is_rejected(tab, open_as):
+    add_team(tab, "former", {"fred": "member"})
+    page = open_as("fred", "tasks/")
+    page.locator("[name=line]").fill("true")
+    page.locator("[name=team]").select_option("former")
+    call(tab, "command", "access/remove_member", team="former", user="fred")
+    page.wait_for_function("async () => (await import('/page/live.js')).me.value.teams.length === 0")
+    press(page, "Run")
+    expect(page.locator("form .problem")).to_contain_text("former")

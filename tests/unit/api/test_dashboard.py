@@ -58,6 +58,19 @@ def test_all_module_imports_exist() -> None:
             assert (file.parent / name).is_file(), f"{file.name} imports {name}"
 
 
+def test_all_requested_routes_exist(tmp_path: Path) -> None:
+    """A page shows the 404 of a wrong route as a missing object, or not at all."""
+    call = re.compile(r'\b(?:useAnswer|query|command)\(\s*"([a-z_/]+)"')
+    sources = [file.read_text(encoding="utf-8") for file in dashboard.PAGE.rglob("*.js")]
+    requested = {f"/v1/{name}" for source in sources for name in call.findall(source)}
+    assert "/v1/access/teams" in requested
+
+    async def scenario(api: Api) -> None:
+        assert requested - set(api.app.routes) == set()
+
+    run(tmp_path, scenario)
+
+
 def test_index_preloads_every_module() -> None:
     """Otherwise a browser would discover the imports one round trip at a time."""
     text = (dashboard.PAGE / "index.html").read_text(encoding="utf-8")

@@ -1,6 +1,6 @@
 // Which actions on work are worth offering. The member still authorizes each one.
 
-import { html } from "../lib.js";
+import { html, useRef } from "../lib.js";
 import { may, me, useAnswer, worksFor } from "../live.js";
 
 /** Whether the caller may retry, fire or resume the work of this owner. */
@@ -18,15 +18,22 @@ export function useMaySubmit() {
 
 /** Chooses the owner of new work. It is absent for a caller without a choice. */
 export function TeamField({ initial }) {
-  const existing = useAnswer("teams/list", {}).answer?.items.map((team) => team.name);
+  const chosen = useRef(null);
+  const existing = useAnswer("access/teams", {}).answer?.items.map((team) => team.name);
   const own = me.value?.teams.map(({ team }) => team).filter(worksFor) ?? [];
   // An admin works for every team. The original's team is offered before that list has arrived.
-  const teams = may("admin") ? (existing ?? [initial].filter(Boolean)) : own;
+  const allowed = may("admin") ? (existing ?? [initial].filter(Boolean)) : own;
+  if (chosen.current === null && allowed.includes(initial)) chosen.current = initial;
+  // The chosen team is kept if the caller loses it. Otherwise the work would silently become the caller's own.
+  const teams = chosen.current && !allowed.includes(chosen.current) ? [...allowed, chosen.current] : allowed;
+  const choose = ({ target }) => {
+    chosen.current = target.value;
+  };
   if (!teams.length || me.value?.works_as) return null;
   return html`
     <label>
       <span>Team</span>
-      <select name="team">
+      <select name="team" onChange=${choose}>
         <option value="">None: it is your own</option>
         ${teams.map((team) => html`<option key=${team} defaultSelected=${team === initial}>${team}</option>`)}
       </select>
