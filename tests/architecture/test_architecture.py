@@ -341,6 +341,7 @@ def test_clients_load_only_type_definitions() -> None:
         "limit_types",
         "default_types",
         "list_types",
+        "flow_types",
         "policy_types",
         "user_types",
         "rotation_types",
