@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import fcntl
 import mmap
+import os
 import shutil
+import struct
 import subprocess
 import tempfile
 import time
@@ -11,6 +14,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
+
+_EXT4_IOC_SHUTDOWN = 0x8004587D
+_NO_LOG_FLUSH = 2
 
 
 @cache
@@ -51,6 +57,22 @@ class Image:
 
     def __exit__(self, *_):
         _run("umount", "--lazy", str(self.folder))
+
+    def cut_power(self) -> None:
+        """Drop what is not synced, and fail all I/O until `restore_power`."""
+        assert self.folder.is_mount()  # Never shut down a real disk.
+        descriptor = os.open(self.folder, os.O_RDONLY)
+        try:
+            fcntl.ioctl(descriptor, _EXT4_IOC_SHUTDOWN, struct.pack("I", _NO_LOG_FLUSH))
+        finally:
+            os.close(descriptor)
+
+    def restore_power(self) -> None:
+        """Mount a copy of the image, because another test's mount namespace may retain the failed one."""
+        copy = self.file.with_suffix(".copy")
+        _run("cp", "--sparse=always", str(self.file), str(copy))
+        copy.replace(self.file)
+        self.reboot()
 
     def reboot(self) -> None:
         """Remount the filesystem, which flushes it and drops its encryption keys from the kernel."""

@@ -8,6 +8,7 @@
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <fnmatch.h>
 #include <limits.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -23,6 +24,9 @@ struct control {
     int64_t sync_errno;
     int64_t sync_delay_ms;
     int64_t write_errno;
+    int64_t range_delay_ms;
+    int64_t holds_steps;
+    uint64_t steps;
     uint64_t syncs;
     uint64_t writes;
     uint64_t clock_reads;
@@ -75,6 +79,24 @@ int fdatasync(int descriptor) {
 int fsync(int descriptor) {
     if (sync_fails(descriptor)) return -1;
     return ((int (*)(int))real("fsync"))(descriptor);
+}
+
+/* Only a checkpoint in steps waits for a range of the state's database file. */
+static int is_checkpoint_step(int descriptor) {
+    char link[64], path[PATH_MAX] = "";
+    snprintf(link, sizeof link, "/proc/self/fd/%d", descriptor);
+    return readlink(link, path, sizeof path - 1) > 0 && fnmatch("*/state/state*.sqlite3", path, 0) == 0;
+}
+
+int sync_file_range(int descriptor, off64_t offset, off64_t size, unsigned int flags) {
+    if (control && (flags & SYNC_FILE_RANGE_WAIT_AFTER) && in_folder(descriptor)) {
+        if (is_checkpoint_step(descriptor)) {
+            __sync_fetch_and_add(&control->steps, 1);
+            while (control->holds_steps) usleep(1000);
+        }
+        if (control->range_delay_ms > 0) usleep(control->range_delay_ms * 1000);
+    }
+    return ((int (*)(int, off64_t, off64_t, unsigned int))real("sync_file_range"))(descriptor, offset, size, flags);
 }
 
 static int write_fails(int descriptor) {

@@ -26,7 +26,8 @@ from tests.cluster.harness.daemons import Cluster
 
 SOURCE = Path(__file__).with_name("shim.c")
 NEEDED = "needs gcc to compile tests/cluster/harness/shim.c: apt-get install gcc libc6-dev"
-_FIELDS = ("clock_ahead_s", "sync_errno", "sync_delay_ms", "write_errno", "syncs", "writes", "clock_reads")
+_FAULTS = ("clock_ahead_s", "sync_errno", "sync_delay_ms", "write_errno", "range_delay_ms", "holds_steps")
+_FIELDS = (*_FAULTS, "steps", "syncs", "writes", "clock_reads")
 _FIELD = struct.Struct("q")
 HOUR_S = 3600
 
@@ -63,7 +64,7 @@ class Shim:
         }
 
     def heal(self) -> None:
-        for name in _FIELDS[:4]:
+        for name in _FAULTS:
             self._set(name, 0)
 
     def fail_syncs(self, number: int = errno.EIO) -> None:
@@ -71,6 +72,14 @@ class Shim:
 
     def delay_syncs(self, milliseconds: int) -> None:
         self._set("sync_delay_ms", milliseconds)
+
+    def delay_ranges(self, milliseconds: int) -> None:
+        """Delay each `sync_file_range` that waits for the disk."""
+        self._set("range_delay_ms", milliseconds)
+
+    def hold_steps(self) -> None:
+        """Stop a checkpoint in steps after it has moved pages, and before it writes them back."""
+        self._set("holds_steps", 1)
 
     def fail_writes(self, number: int) -> None:
         self._set("write_errno", number)
@@ -80,7 +89,7 @@ class Shim:
         self._set("clock_ahead_s", seconds)
 
     def count(self, name: str) -> int:
-        """Return a counter: intercepted `syncs`, failed `writes` or intercepted `clock_reads`."""
+        """Return a counter: intercepted checkpoint `steps`, `syncs` or `clock_reads`, or failed `writes`."""
         with self._file.open("rb") as file:
             file.seek(_FIELD.size * _FIELDS.index(name))
             (value,) = _FIELD.unpack(file.read(_FIELD.size))
