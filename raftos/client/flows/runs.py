@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import builtins
 import hashlib
+import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -66,6 +67,9 @@ from raftos.state.domains.tasks.types import TaskDetail
 RECORD_TTL_S = 30 * 86_400
 STEPS_PER_SAVE = 50
 POLL_S = 0.25
+MIN_POLL_S = 0.02
+POLL_SHARE = 0.05
+"""A follower's pause is this share of the time that it has waited, so that a short run ends promptly."""
 
 
 class OwnedRuns:
@@ -204,6 +208,7 @@ class OwnedRuns:
         """Yield steps as they change, and submit those whose items become known."""
         reader = await self._open(run)
         before = dict[str, FlowStep]()
+        began_s = time.monotonic()
         while True:
             now = await self._core.repeatable(reader.read)
             can_expand = any(map(reader.can_expand, reader.record.steps))
@@ -216,7 +221,7 @@ class OwnedRuns:
             elif can_expand and await self._core.repeatable(partial(self._is_continued, reader.record)):
                 reader = await self._open(run)
             elif now.state == "running":
-                await asyncio.sleep(POLL_S)
+                await asyncio.sleep(min(POLL_S, max(MIN_POLL_S, POLL_SHARE * (time.monotonic() - began_s))))
             else:
                 if now.state == "succeeded" and not reader.record.succeeded:
                     succeeded = msgspec.structs.replace(reader.record, succeeded=True)
