@@ -1,8 +1,12 @@
 """The main rules of a folder of results. Planted bugs need these tests, so they are not marked `slow`."""
 
 import msgspec
+import pytest
 
+from raftos.errors import Denied
 from raftos.state.domains import files
+from raftos.state.domains.tasks import pipeline_types
+from raftos.state.domains.tasks.result_types import ListResults
 from tests.unit.results.test_order import writing
 
 
@@ -60,5 +64,22 @@ def test_only_those_who_see_the_work_see_its_arguments_and_input(play):
         assert seen[0].origin.owner == "lab"
         for private in (b"merger", b"confidential"):
             assert private not in msgspec.json.encode(seen)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("exists", [False, True])
+def test_states_of_items_do_not_reveal_whether_an_unreadable_file_exists(play, exists):
+    async def scenario(it):
+        if exists:
+            await it.files.put("/home/bob/salary", b"1")
+        core = it.people.eve._core
+        own = pipeline_types.Pipeline("/home/eve/out", "job", "user:eve")
+        began = await core.command(pipeline_types.BeginRun(own), dict)
+        claim = pipeline_types.ItemClaim("home/bob/salary", version=1, content=1)
+        recipe = pipeline_types.SharedRecipe()
+        await core.command(pipeline_types.ClaimItems(own, began["as_of"], recipe, (claim,)), dict)
+        with pytest.raises(Denied, match="files:/home/bob/salary"):
+            await core.query(ListResults(own), dict)
 
     play(scenario)

@@ -145,7 +145,9 @@ def _replacement(origins: OriginReader, newest: Newest | None, item: str, record
 
 
 @in_one_transaction
-def list_unrecorded(db: sqlite3.Connection, query: ListUnrecorded) -> Unrecorded:
+def list_unrecorded(
+    db: sqlite3.Connection, query: ListUnrecorded, is_readable: Callable[[str], bool] = bool
+) -> Unrecorded:
     """Search the next files of the folder for results that no record names."""
     folder = find(db, query.pipeline.path).folder
     if folder is None:
@@ -155,6 +157,10 @@ def list_unrecorded(db: sqlite3.Connection, query: ListUnrecorded) -> Unrecorded
     origins = OriginReader(db)
     page = walk(db, Walk(query.pipeline.path, after=query.after))
     record_of = cache(lambda item: pipeline and rows.load_record(db, pipeline.id, item))
+
+    def is_gone(item: str) -> bool:
+        return is_readable(input_of(item)) and not rows.has_input(db, item)
+
     names = []
     for entry in page.items:
         newest = rows.newest(db, folder.number, entry.name) if entry.version else None
@@ -163,14 +169,19 @@ def list_unrecorded(db: sqlite3.Connection, query: ListUnrecorded) -> Unrecorded
             is_unrecorded = writer_in(entry.headers) is not None
         else:
             is_own = (made.run.owner_number, made.run.name) == own
-            is_unrecorded = not _is_accounted_for(db, record_of, entry.name, made, is_own=is_own)
+            is_unrecorded = not _is_accounted_for(is_gone, record_of, entry.name, made, is_own=is_own)
         if is_unrecorded:
             names.append(entry.name)
     return Unrecorded(names, page.items[-1].name if page.more else None)
 
 
 def _is_accounted_for(
-    db: sqlite3.Connection, record_of: Callable[[str], Record | None], name: str, made: Made, *, is_own: bool
+    is_gone: Callable[[str], bool],
+    record_of: Callable[[str], Record | None],
+    name: str,
+    made: Made,
+    *,
+    is_own: bool,
 ) -> bool:
     """Whether a record names a result, or it is the pipeline's result of an input that is gone."""
     item = made.origin.item
@@ -178,7 +189,7 @@ def _is_accounted_for(
         return False
     record = record_of(item)
     if record is None:
-        return is_own and made.run.has_files and not rows.has_input(db, item)
+        return is_own and made.run.has_files and is_gone(item)
     return name in record.outputs
 
 

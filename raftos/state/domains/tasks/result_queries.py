@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections import Counter, defaultdict
+from collections.abc import Callable
 from contextlib import closing
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from raftos.state.domains.access import principals
+from raftos.state.domains.access.grants import MissingGrant
 from raftos.state.domains.files.origin_types import input_of
 from raftos.state.domains.files.origins import OriginReader
 from raftos.state.domains.files.queries import in_one_transaction
@@ -108,7 +110,10 @@ class _Classifier:
 
 
 @in_one_transaction
-def list_results(db: sqlite3.Connection, query: ListResults) -> ItemResults:
+def list_results(
+    db: sqlite3.Connection, query: ListResults, is_readable: Callable[[str], bool] = bool
+) -> ItemResults:
+    """Raises Denied for an input that the caller may not read, whose existence a state would reveal."""
     pipeline = row_of(db, query.pipeline)
     if pipeline is None:
         return ItemResults({}, [])
@@ -122,6 +127,8 @@ def list_results(db: sqlite3.Connection, query: ListResults) -> ItemResults:
     with closing(db.execute(statement, (pipeline.id, query.after or ""))) as found:
         for item, blob in found:
             record = rows.decode_record(blob)
+            if record.is_file and not record.unlisted_ms and not is_readable(input_of(item)):
+                raise MissingGrant("read", "files", input_of(item))
             state = classifier.state_of(item, record)
             if state:
                 counts[state] += 1
