@@ -38,10 +38,13 @@ CASES = (
     Case("puts to 1,000 watches, one at a time", "-op=fanout", 3.0),
     Case("gets through a follower", "-op=get", on_follower=True),
     Case("puts through a follower", "-op=put", on_follower=True),
-    Case("gets on 200 connections", "-op=get -in-flight=200 -connections=200"),
-    Case("puts on 200 connections", "-op=put -in-flight=200 -connections=200"),
 )
-PLAIN = tuple(Case(f"{case.what}, without TLS and logins", case.options) for case in CASES[:3])
+PLAIN = (
+    *(Case(f"{case.what}, without TLS and logins", case.options) for case in CASES[:3]),
+    # Each connection would log in, and hashing the passwords would take longer than all other cases.
+    Case("gets on 200 connections, without TLS and logins", "-op=get -in-flight=200 -connections=200"),
+    Case("puts on 200 connections, without TLS and logins", "-op=put -in-flight=200 -connections=200"),
+)
 
 
 class Comparison(NamedTuple):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import select
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import zip_longest
 from typing import Any, TextIO
 
@@ -67,10 +67,16 @@ class Output:
 
     def line(self, value: Any, text: Callable[[], str]) -> None:
         """Print one item of a stream as a flushed line: `text()` for table output, otherwise `value`."""
+        self.lines([value], lambda: [text()])
+
+    def lines(self, values: list[Any], texts: Callable[[], Iterable[str]]) -> None:
+        """Print items of a stream with one write, each as a line."""
+        if not values:
+            return
         if self.as_json:
-            click.echo(json_line(value))
+            click.echo(_json_lines(values))
         else:
-            echo(text() if self.form == "table" else _name(msgspec.to_builtins(value)))
+            echo("\n".join(texts() if self.form == "table" else map(_name, msgspec.to_builtins(values))))
 
     def remark(self, message: str) -> None:
         """Print a progress message on stderr, only if stderr is a terminal."""

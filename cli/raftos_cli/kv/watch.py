@@ -12,7 +12,7 @@ import os
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import groupby
 from typing import IO, TYPE_CHECKING, Any
@@ -94,23 +94,27 @@ def watch(
             if words:
                 _run(run, words, change, is_last=source.is_last(change))
             else:
-                _print(run, change)
+                source.unprinted.append(change)
 
 
 class _MarkingWatch:
     """Passes on a watch's batches, and notes in `last` which of their changes complete a revision."""
 
-    def __init__(self, changes: Following[KeyChange], last: set[tuple[int, str]]) -> None:
+    def __init__(
+        self, changes: Following[KeyChange], last: set[tuple[int, str]], flush: Callable[[], None]
+    ) -> None:
         from raftos.client.kv.consistent import UnknownKeys
 
         self._changes = changes
         self._last = last
+        self._flush = flush
         self._unknown = UnknownKeys()
 
     def news(self) -> list[StreamItem[KeyChange]]:
         """Return the watch's next batch, and record which of its changes complete a revision."""
         from raftos.client.kv.consistent import changes_in
 
+        self._flush()
         updates = self._changes.news()
         self._last.clear()
         for revision, changes in groupby(changes_in(updates), lambda change: change.revision):
@@ -133,6 +137,12 @@ class _Changes:
         self._listed_at: int | None = None
         self._last: set[tuple[int, str]] = set()
         """The revision and key of each change of the current batch that completes a revision."""
+        self.unprinted: list[KeyChange] = []
+        """They are printed together, before the next wait for the cluster."""
+
+    def _flush(self) -> None:
+        changes, self.unprinted = self.unprinted, []
+        self._run.output.lines(list(map(_as_json, changes)), lambda: map(_as_text, changes))
 
     def is_last(self, change: KeyChange) -> bool:
         """Whether the changes up to this one, which was just yielded, add up to a state that existed."""
@@ -146,8 +156,9 @@ class _Changes:
 
     @contextmanager
     def _watch(self, revision: int | None) -> Iterator[_MarkingWatch]:
+        self._flush()
         with self._kv.watch(self._key, prefix=self._is_prefix, since=revision, values=True) as changes:
-            yield _MarkingWatch(changes, self._last)
+            yield _MarkingWatch(changes, self._last, self._flush)
 
     def from_current(self) -> Iterator[KeyChange]:
         """Yield the current values, then their changes. After a compaction, yield what differs."""
@@ -187,13 +198,10 @@ class _Changes:
         return changes
 
 
-def _print(run: Invocation, change: KeyChange) -> None:
-    def text() -> str:
-        version = "" if change.version is None else f" version={change.version}"
-        shown = "" if change.value is None else f" {preview(change.value)}"
-        return f"{change.kind.upper()} {one_line(change.key)}{version} revision={change.revision}{shown}"
-
-    run.output.line(_as_json(change), text)
+def _as_text(change: KeyChange) -> str:
+    version = "" if change.version is None else f" version={change.version}"
+    shown = "" if change.value is None else f" {preview(change.value)}"
+    return f"{change.kind.upper()} {one_line(change.key)}{version} revision={change.revision}{shown}"
 
 
 def _as_json(change: KeyChange) -> dict[str, Any]:

@@ -67,12 +67,22 @@ def test_new_command_exits_141_silently_after_stdout_is_closed() -> None:
     assert talking.returncode == 141
 
 
+def calling(on_value):
+    """Return a replacement for `Output.lines`."""
+
+    def lines(_output, values, _texts):
+        for value in values:
+            on_value(value)
+
+    return lines
+
+
 @pytest.mark.slow
 def test_initial_watch_delivers_the_differences_after_a_compaction(raftos, cluster, monkeypatch) -> None:
     monkeypatch.setattr(events, "KEEP_REVISIONS", 10)
     lines = []
 
-    def line(_output, value, _text):
+    def line(value):
         lines.append((value["kind"], value["key"], value.get("value")))
         if lines[-1] == ("put", "k/same", "1"):  # The listing has ended, and the watch has not begun.
             client.kv.delete("k/gone")
@@ -87,7 +97,7 @@ def test_initial_watch_delivers_the_differences_after_a_compaction(raftos, clust
     with Client() as client, monkeypatch.context() as patch:
         for key in ("k/changed", "k/gone", "k/same"):
             client.kv.put(key, "1")
-        patch.setattr(Output, "line", line)
+        patch.setattr(Output, "lines", calling(line))
         assert raftos("kv", "watch", "k/", "--prefix", "--initial").exit_code == 130
     assert lines[3:] == [("put", "k/changed", "2"), ("delete", "k/gone", None), ("put", "k/last", "3")]
     assert raftos("kv", "watch", "k/", "--initial", "--since", "1").exit_code == 2
@@ -104,7 +114,7 @@ def test_initial_watch_delivers_the_differences_after_a_compaction(raftos, clust
 
 @pytest.mark.slow
 def test_initial_watch_lists_every_page_and_no_neighbour_of_a_key(raftos, cluster, monkeypatch) -> None:
-    def line(_output, value, _text):
+    def line(value):
         keys.append(value["key"])
         if value["key"] == "k/0":
             client.kv.put("k/", "last")
@@ -120,7 +130,7 @@ def test_initial_watch_lists_every_page_and_no_neighbour_of_a_key(raftos, cluste
     keys = []
     page = AsyncKv.page
     monkeypatch.setattr(AsyncKv, "page", page_then_write)
-    monkeypatch.setattr(Output, "line", line)
+    monkeypatch.setattr(Output, "lines", calling(line))
     with Client() as client:
         client.batch([Put(f"k/{number}", b"1") for number in range(1100)])
         raftos("kv", "watch", "k/", "--prefix", "--initial")
