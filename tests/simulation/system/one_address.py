@@ -37,7 +37,8 @@ class Balancer:
         self._cluster = cluster
         self._members = deque(cluster.members)
         self._failures = Counter()
-        cluster.patch.setattr(Gate, "admit", lambda *_: None)  # With TLS, members accept any Host header.
+        # With TLS, members accept any Host header.
+        cluster.patch.setattr(Gate, "admit", lambda *_, **_options: None)
         self.host = cluster.spawn("balancer", self._serve())
         self.endpoint = self.host.endpoint
 

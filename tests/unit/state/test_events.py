@@ -90,7 +90,7 @@ def test_resuming_inside_an_entry_returns_only_later_events(feeder: Feeder) -> N
     }
 
 
-def test_events_dropped_during_a_read_are_reported(feeder: Feeder, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_events_dropped_during_a_read_leave_no_gap(feeder: Feeder, monkeypatch: pytest.MonkeyPatch) -> None:
     """Readers run on their own threads, so the machine may sweep between their statements."""
     monkeypatch.setattr(events, "KEEP_REVISIONS", 10)
     feeder.do(kv.Put("a", b""))
@@ -100,12 +100,15 @@ def test_events_dropped_during_a_read_are_reported(feeder: Feeder, monkeypatch: 
         if "FROM events" in statement:
             feeder.apply(*(feeder.entry((feeder.new_id(), kv.Put("a", b""))) for _ in range(100)))
 
-    # SQLite calls the trace callback when a statement starts, before it takes its read snapshot.
+    # SQLite calls the trace callback when a statement starts. The page's transaction has begun by then.
     reader._db.set_trace_callback(sweep)
     page = reader.events(0, 10_000)
+    reader._db.set_trace_callback(None)
+    later = reader.events(1, 10_000)
     reader.close()
-    assert page.entries[0].last_revision > 1
-    assert page.dropped > 0
+    assert [entry.last_revision for entry in page.entries] == [1]
+    assert page.dropped == 0
+    assert later.dropped > 1
 
 
 def test_contents_stay_aligned_with_events_after_a_rollback(feeder: Feeder) -> None:
