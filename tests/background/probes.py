@@ -81,7 +81,7 @@ WORK = {
     "triggers": "member.writes:WritePath.submit",
     "unreferenced chunks": "files.gc:GarbageCollector.release",
     "watchers": "api.routes.watch:Streams._bookmark",
-    "writeback": "node.writeback:Writeback._write_wal",
+    "writeback": "node.writeback:Writeback.write_wal",
 }
 """For each job, a function of `raftos` that the job completes only in a round in which it has work."""
 

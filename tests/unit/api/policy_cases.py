@@ -284,7 +284,7 @@ CASES = [
     filtered("tasks.defaults"),
     denied("tasks.check_references", notify=ROOM),
     *(denied(f"tasks.{name}", pipeline=PIPELINE) for name in ("begin_run", "records", "unrecorded_results")),
-    filtered("flows.states"),
+    denied("flows.states"),  # It lists the keys of flows, for which this policy has no grant.
     denied("tasks.results", pipeline=PIPELINE),
     absent("jobs.prepare_copy", id=TASK, spec=SPEC),
     denied("tasks.claim_items", pipeline=PIPELINE, as_of=1, recipe={}, items=[{"item": "a"}]),
