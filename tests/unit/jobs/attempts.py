@@ -2,6 +2,7 @@
 
 import hashlib
 import tempfile
+import threading
 from io import BytesIO
 from pathlib import Path
 
@@ -18,6 +19,8 @@ class FileStore:
         self.folders = set()
         self.quota_bytes = 1 << 40
         self.uploaded_bytes = 0
+        self._lock = threading.RLock()
+        """Packs are uploaded on several threads."""
 
     def download(self, path, file):
         file.write(self.files[path])
@@ -28,20 +31,22 @@ class FileStore:
 
     def upload(self, path, file):
         content = file.read()
-        self.put(path, content)
-        self.uploaded_bytes += len(content)
+        with self._lock:
+            self.put(path, content)
+            self.uploaded_bytes += len(content)
         return 1
 
     def command(self, name, path, to=None, **_):
-        if name == "files/copy":
-            self.put(to, self.files[path])
-        elif name == "files/mkdir":
-            self.folders.add(path)
-        else:
-            self.folders.discard(path)
-            self.files = {
-                key: each for key, each in self.files.items() if not f"{key}/".startswith(f"{path}/")
-            }
+        with self._lock:
+            if name == "files/copy":
+                self.put(to, self.files[path])
+            elif name == "files/mkdir":
+                self.folders.add(path)
+            else:
+                self.folders.discard(path)
+                self.files = {
+                    key: each for key, each in self.files.items() if not f"{key}/".startswith(f"{path}/")
+                }
 
     @property
     def size_bytes(self):
