@@ -310,9 +310,14 @@ def _classify_error(
         return error
     if error.errno == errno.E2BIG:
         return CannotRun(NOT_EXECUTABLE, "its arguments and environment exceed the system's size limit")
+    error_number = error.errno
     with acting_as(account):
-        message = diagnosis.explain(command, diagnosis.locate(command, folder, search_path), error.errno)
-    return CannotRun(NOT_FOUND if error.errno == errno.ENOENT else NOT_EXECUTABLE, message)
+        file = diagnosis.locate(command, folder, search_path)
+        # As in a shell, an unreadable directory in PATH does not turn a missing command into a denied one.
+        if error_number == errno.EACCES and file is None and "/" not in command:
+            error_number = errno.ENOENT
+        message = diagnosis.explain(command, file, error_number)
+    return CannotRun(NOT_FOUND if error_number == errno.ENOENT else NOT_EXECUTABLE, message)
 
 
 def explain_not_found(command: str, folder: str, search_path: str, account: User) -> str | None:

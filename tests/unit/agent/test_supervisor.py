@@ -451,3 +451,14 @@ async def test_path_search_runs_the_first_file_that_the_user_may_run_once(tmp_pa
             )
             assert (await harness.end(run)).exit_code == 0
             assert harness.printed(run) == f"{expected}\n".encode()
+
+
+async def test_missing_command_is_not_found_although_path_has_an_unreadable_directory(tmp_path):
+    with TemporaryDirectory(dir="/tmp") as root:
+        make_tools(root)
+        async with supervised(tmp_path) as harness:
+            user = "nobody" if os.geteuid() == 0 else None
+            environment = {"PATH": f"{root}/private:/bin"}
+            end = await harness.end(harness.start("no-such", folder=root, user=user, environment=environment))
+    assert end.exit_code == 127
+    assert "command not found" in end.message
