@@ -63,11 +63,6 @@ SECTIONS = {
         "gateway": "raftos_cli.gateway.commands",
         "exec": "raftos_cli.exec",
     },
-    "Accounting Commands": {
-        "usage": "raftos_cli.usage",
-        "budget": "raftos_cli.budget",
-        "ledger": "raftos_cli.ledger.commands",
-    },
     "Monitoring Commands": {
         "status": "raftos_cli.status",
         "doctor": "raftos_cli.doctor.command",
@@ -77,16 +72,6 @@ SECTIONS = {
         "events": "raftos_cli.events",
         "ps": "raftos_cli.ps",
         "top": "raftos_cli.ps",
-    },
-    "Administration Commands": {
-        "node": "raftos_cli.node",
-        "leader": "raftos_cli.leader",
-        "level": "raftos_cli.level",
-        "quota": "raftos_cli.quota",
-        "backup": "raftos_cli.backup",
-        "snapshot": "raftos_cli.snapshot",
-        "encryption": "raftos_cli.encryption",
-        "recover": "raftos_cli.recover",
     },
     "Access Commands": {
         "login": "raftos_cli.login",
@@ -98,6 +83,21 @@ SECTIONS = {
         "token": "raftos_cli.token",
         "policy": "raftos_cli.policy",
         "audit": "raftos_cli.audit",
+    },
+    "Administration Commands": {
+        "node": "raftos_cli.node",
+        "leader": "raftos_cli.leader",
+        "level": "raftos_cli.level",
+        "quota": "raftos_cli.quota",
+        "backup": "raftos_cli.backup",
+        "snapshot": "raftos_cli.snapshot",
+        "encryption": "raftos_cli.encryption",
+        "recover": "raftos_cli.recover",
+    },
+    "Accounting Commands": {
+        "usage": "raftos_cli.usage",
+        "budget": "raftos_cli.budget",
+        "ledger": "raftos_cli.ledger.commands",
     },
     "Other Commands": {
         "shell": "raftos_cli.shell.commands",

@@ -439,18 +439,22 @@ def _write_section(formatter: click.HelpFormatter, title: str, records: Sequence
 class Group(Command, click.Group):
     """A command group that loads subcommands lazily and suggests corrections for unknown ones.
 
-    `files` maps a command's name to the module that defines it.
+    `files` maps a command's name to the module that defines it. The help lists the commands of `first`
+    before the others.
     """
 
     command_class = Command
 
-    def __init__(self, *args: Any, files: Mapping[str, str] | None = None, **settings: Any) -> None:
+    def __init__(
+        self, *args: Any, files: Mapping[str, str] | None = None, first: Sequence[str] = (), **settings: Any
+    ) -> None:
         self.files = dict(files or {})
+        self._first = first
         super().__init__(*args, invoke_without_command=True, subcommand_metavar="COMMAND ...", **settings)
         self.no_args_is_help = False
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return [*self.commands, *self.files]
+        return list(dict.fromkeys([*self._first, *self.commands, *self.files]))
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name in self.files:
