@@ -38,6 +38,11 @@ DOMAINS = ROOT / "raftos" / "state" / "domains"
 ENGINE = ROOT / "raftos" / "consensus" / "raft" / "engine.py"
 
 LONGEST_FUNCTION_LINES = 70
+MAYBE_LONG_FUNCTION = re.compile(
+    rf"^( *)(?:async )?def .*\n(?:(?!\1?(?:async def|def|class) ).*\n){{{LONGEST_FUNCTION_LINES}}}",
+    re.MULTILINE,
+)
+"""A `def` that no other definition follows soon. Only such files are parsed, because parsing all is slow."""
 
 # The allowed module names in a domain. A module may import only those listed before it.
 DOMAIN_FILES = (
@@ -388,6 +393,7 @@ def test_functions_are_short() -> None:
     long = [
         f"{short(file)}:{node.lineno} {node.name} has {length_lines(node)} lines"
         for file in all_files()
+        if MAYBE_LONG_FUNCTION.search(file.read_text(encoding="utf-8"))
         for node in functions(file)
         if length_lines(node) > LONGEST_FUNCTION_LINES
     ]

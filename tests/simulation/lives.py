@@ -6,11 +6,13 @@ are queued, and all run when it resumes.
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import nullcontext
 from pathlib import Path
 from random import Random
+from unittest.mock import patch
 
 from raftos.consensus.journal import CorruptJournal, Journal, JournalIdentity
 from raftos.consensus.raft.guard import Rules
@@ -21,6 +23,7 @@ from raftos.consensus.startup import Opened, open_member
 from raftos.errors import StartupError
 from raftos.state.domain import Domain
 from raftos.state.machine import Machine
+from raftos.state.reader import LocalReader
 from tests.simulation.care import Care
 from tests.simulation.disks import Disks
 from tests.simulation.history import History, Violation
@@ -146,7 +149,9 @@ class Lives:
         node.machine.on_replaced(lambda: _cut_streams(node))
         node.machine.write_behind = True
         self._saves[node.name] = SaveSchedule(node.machine)
-        node.reader = node.machine.local_reader()
+        # A real time limit would make a seed's result depend on the machine's load.
+        with patch.object(LocalReader, "_scan_s", math.inf):
+            node.reader = node.machine.local_reader()
         return opened
 
     def _open_machine(self, folder: Path) -> Machine:

@@ -5,6 +5,7 @@ import os
 import shutil
 import signal
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 
 import psutil
@@ -120,9 +121,12 @@ async def state_of(harness, run):
 
 
 async def servers(harness):
-    children = psutil.Process(await harness.supervisor_pid()).children()
-    running = [each for each in children if is_alive(each.pid)]
-    return [each for each in running if "launcher.fork_server" in " ".join(each.cmdline())]
+    found = []
+    for child in psutil.Process(await harness.supervisor_pid()).children():
+        with suppress(psutil.NoSuchProcess):  # A launcher may exit meanwhile.
+            if is_alive(child.pid) and "launcher.fork_server" in " ".join(child.cmdline()):
+                found.append(child)
+    return found
 
 
 @pytest.mark.parametrize("kind", ["cgroup", "tree"])
