@@ -141,7 +141,8 @@ class _Changes:
         """They are printed together, before the next wait for the cluster."""
 
     def _flush(self) -> None:
-        changes, self.unprinted = self.unprinted, []
+        changes = self.unprinted
+        self.unprinted = []
         self._run.output.lines(list(map(_as_json, changes)), lambda: map(_as_text, changes))
 
     def is_last(self, change: KeyChange) -> bool:

@@ -283,7 +283,8 @@ class Http2Connection:
         if not is_open:
             return
         if self._output:
-            output, self._output = self._output, bytearray()
+            output = self._output
+            self._output = bytearray()
             self._transport.write(output)
         if self._h2.want_write or (self._unsent and left_bytes <= 0 < self._h2.remote_window_size):
             self.flush_soon()
