@@ -18,7 +18,7 @@ NOT_RUN = {
     "resilience",
     "undo",
     "containers",
-    "from-other-tools",
+    "make-and-snakemake",
     "dask",
     "bundled-jobs",
     "replicated",

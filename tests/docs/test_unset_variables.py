@@ -35,7 +35,7 @@ DESTRUCTIVE = (
 
 
 def guide_commands():
-    paths = [*sorted(ROOT.glob("docs/howto/*.md")), ROOT / "docs/reference/from-other-tools.md"]
+    paths = [*sorted(ROOT.glob("docs/howto/*.md")), ROOT / "docs/reference/equivalent-commands.md"]
     pages = (page.read_text(encoding="utf-8") for page in paths)
     found = [command.replace("\\|", "|") for text in pages for command in COMMAND.findall(text)]
     return list(dict.fromkeys([*found, *DESTRUCTIVE]))

@@ -37,7 +37,7 @@ def unfinished(client):
 
 @needs("make")
 def test_ctrl_c_in_make_leaves_no_task_and_no_partial_target(node):
-    [recipe] = blocks(ROOT / "docs/howto/from-other-tools.md", "make")
+    [recipe] = blocks(ROOT / "docs/howto/make-and-snakemake.md", "make")
     convert = "#!/bin/sh\ntrap 'sleep 1; echo partial >$2; exit 1' TERM\necho partial >$2\nsleep 99 & wait"
     write({"Makefile": recipe.text, "convert": convert} | {f"{each}.in": "" for each in "abcd"})
     Path("convert").chmod(0o755)

@@ -48,7 +48,7 @@ def client(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(CURRENT.bin), prepend=os.pathsep)
     [recipe] = [
         each
-        for each in blocks(ROOT / "docs/howto/from-other-tools.md", "sh")
+        for each in blocks(ROOT / "docs/howto/make-and-snakemake.md", "sh")
         if "cluster-generic" in each.text
     ]
     shell(recipe.text, tmp_path)

@@ -24,7 +24,7 @@ NOT_RUN = {
     "gateway": "it has its own test",
     "queue": "it has its own test",
     "replicated": "it has its own test",
-    "from-other-tools": "it has no example",
+    "make-and-snakemake": "it has no example",
     "containers": "only for admins",
     "discovery": "DNS has no users",
     "resilience": "it needs a dev cluster",
