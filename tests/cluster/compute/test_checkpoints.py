@@ -36,7 +36,7 @@ def test_checkpoint_is_that_of_the_last_call(node, access):
 
 
 def test_workers_of_the_barrier_recipe_resume_together(node):
-    [recipe] = blocks(ROOT / "docs/reference/checkpoints.md", "python")
+    [recipe] = blocks(ROOT / "docs/reference/checkpoints.md", "py")
     save = "        progress.write_text("
     crash = "        if (os.environ['RAFTOS_TASK_ATTEMPT'], worker, step) == ('1', 1, 3): os.killpg(0, 9)\n"
     assert save in recipe.text
