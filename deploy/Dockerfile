@@ -24,7 +24,7 @@ RUN python3 -m venv /opt/raftos \
 
 FROM ${BASE}
 LABEL org.opencontainers.image.title="raftos" \
-      org.opencontainers.image.description="One small daemon per machine: a Raft-replicated cluster state you can trust" \
+      org.opencontainers.image.description="A Raft-replicated cluster that runs tasks, and stores files, chat messages and keys" \
       org.opencontainers.image.licenses="MIT AND Apache-2.0"
 ARG PYTHON
 # git is for the dependencies of jobs, HAProxy for the gateway, tmux for sessions, and libnss-wrapper gives a task's uid a name.

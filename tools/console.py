@@ -82,8 +82,10 @@ def pages() -> list[Path]:
 
 
 def play(page: Path, home: Path) -> Iterator[Played]:
-    """Run the blocks of a page in order; for a guide, start a cluster first."""
-    if page.parent.name in GUIDES:
+    """Run the blocks of a page in order; start a cluster first for a guide, or a page that starts none."""
+    commands = [step.command for block in blocks(page, CONSOLE) for step in steps(block)]
+    has_own_cluster = any(command.startswith("raftos dev start") for command in commands)
+    if page.parent.name in GUIDES or not has_own_cluster:
         code, output = run("raftos dev start --detach", home)
         if code:
             raise RuntimeError(output)

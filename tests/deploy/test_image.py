@@ -17,7 +17,7 @@ from tests.deploy.containers import IMAGE, ROOT, Engine, engine
 from tests.deploy.manifests import DEPLOY, KUBERNETES, base, container, named, parsed
 from tests.deploy.manual import documented_block
 from tests.deploy.tools import HERE, output, program
-from tools.console import normalize
+from tools.console import READER, normalize
 from tools.markdown import blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
@@ -168,14 +168,15 @@ def test_readme_examples_run_against_compose(cluster: Engine, tmp_path: Path) ->
         command, _, expected = step.partition("\n")
         if command.startswith("raftos dev crash"):
             cluster.podman("kill", member("n2"))
-        elif not re.match("raftos (dev|leader|snapshot)", command):  # Their outputs depend on the cluster.
-            printed = cluster.shell(f"{workstation}; exec 2>&1\n{command}")
-            assert normalize(printed.replace("compose:", "admin:")) == normalize(expected)
+        elif command.startswith("raftos dev restart"):
+            cluster.podman("start", member("n2"))
+            cluster.wait("healthcheck", "run", member("n2"))
+        else:
+            printed = cluster.shell(f"{workstation}; export RAFTOS_USER={READER}; exec 2>&1\n{command}")
+            assert normalize(printed) == normalize(expected)
     program = next(blocks(ROOT / "README.md", "python"))
     printed = cluster.shell(f"{workstation}\npython - <<'END'\n{program.text}END")
     assert printed.endswith("earth\n")
-    cluster.podman("start", member("n2"))
-    cluster.wait("healthcheck", "run", member("n2"))
 
 
 def test_homes_and_backups_outlive_the_containers(cluster: Engine) -> None:

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: raftos
-description: "One small daemon per machine: a Raft-replicated cluster state you can trust"
+description: "A Raft-replicated cluster that runs tasks, and stores files, chat messages and keys"
 type: application
 version: 0.13.0
 appVersion: 0.13.0
