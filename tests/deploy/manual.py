@@ -21,7 +21,7 @@ from tests.deploy.statefulset import Writers
 from tests.network import namespaces
 from tools.markdown import blocks
 
-PAGES = sorted(ROOT.glob("docs/operations/*.md"))
+PAGES = [*sorted(ROOT.glob("docs/operations/*.md")), ROOT / "docs/reference/older-versions.md"]
 VERSIONS = (f"{REGISTRY}:0.13.0", f"{REGISTRY}:0.14.0")
 WRITING = (ROOT / "tests" / "deploy" / "writing.py").read_text()
 SMALL = "resources.requests.cpu=50m"
@@ -30,7 +30,7 @@ MEMBERS = "app.kubernetes.io/component=member"
 READY = "kubectl rollout status --timeout=240s statefulset raftos"
 AGENTS_READY = "kubectl rollout status --timeout=300s daemonset raftos-agent"
 FULL_STOP = "--reuse-values --set replicas=0 &&"
-"""Marks the upgrade guide's commands for an older release."""
+"""Marks the manual's commands for an older release."""
 DIAGNOSIS = """
 kubectl get pods -A -o wide
 kubectl get events --field-selector=type=Warning

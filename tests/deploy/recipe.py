@@ -25,8 +25,9 @@ def recipe_blocks(page, title, root=ROOT):
 
 
 def upgrade_block(marker):
-    """Return the one code block of the upgrade guide that contains `marker`."""
-    [text] = [each.text for each in blocks(ROOT / "docs/operations/upgrade.md", "sh") if marker in each.text]
+    """Return the one code block of the upgrade pages that contains `marker`."""
+    pages = (ROOT / "docs/operations/upgrade.md", ROOT / "docs/reference/older-versions.md")
+    [text] = [each.text for page in pages for each in blocks(page, "sh") if marker in each.text]
     return text
 
 
