@@ -12,7 +12,7 @@ import psutil
 from bench.harness.figures import Row, median
 from bench.harness.team import TEAM, UNVERIFIED
 from bench.harness.watchers import open_stream
-from bench.survey.inputs import wait_replicated
+from bench.survey.inputs import expect_stored, make_tree, wait_replicated
 from bench.survey.lab import ONE, VALUE, Lab, concurrently
 from bench.survey.timing import Stopwatch, Trial, expect
 from raftos.client import Client
@@ -42,19 +42,28 @@ def calls(lab: Lab, member: Client) -> Iterator[Row]:
     member.kv.put(ONE, VALUE)
     member.tasks.submit(["true"], count=count, where={"absent": "yes"}, team=TEAM)
     sent_mib: dict[Client, list[float]] = {member: [], lab.admin: []}
+    # The same for both, because the contents decide the size of the chunk that an insertion changes.
+    content = os.urandom(lab.size(EDITED_BYTES))
+    files = lab.size(2_000)
 
     def stores(size_bytes: int) -> Callable[[Client], object]:
         return lambda client: client.files.put(f"/{lab.name()}", os.urandom(size_bytes))
 
     def edits(client: Client, watch: Stopwatch) -> None:
         path = f"/{lab.name()}"
-        content = os.urandom(lab.size(EDITED_BYTES))
         client.files.put(path, content)
         wait_replicated(lab)
-        edited = content[:1000] + b"inserted" + content[1000:]
+        edited = content[:1000] + os.urandom(8) + content[1000:]
         with watch:
             sent_mib[client].append(client.files.put(path, edited).sent_bytes / 2**20)
         expect(client.files.cat(path), edited)
+
+    def stores_tree(client: Client, watch: Stopwatch) -> None:
+        name, contents = make_tree(lab, files)
+        with watch:
+            client.files.put_tree(f"/{name}", lab.folder / name)
+        expect_stored(lab, f"/{name}", contents)
+        wait_replicated(lab)
 
     def runs_task(client: Client) -> None:
         expect(client.tasks.wait(client.tasks.submit(["true"], team=TEAM).id).state, "succeeded")
@@ -69,6 +78,7 @@ def calls(lab: Lab, member: Client) -> Iterator[Row]:
         f"20 listings of {count} tasks": repeats(20, lambda client: [*client.tasks.list()]),
         "10 tasks": repeats(10, runs_task),
         "50 files of 1 kB": repeats(50, stores(1_000)),
+        f"a tree of {files:,} small files": stores_tree,
         "20 files of 200 kB": repeats(20, stores(200_000)),
         "a new file of 48 MiB": repeats(1, stores(lab.size(EDITED_BYTES))),
         "48 MiB after an insertion": edits,

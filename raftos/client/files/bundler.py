@@ -98,8 +98,8 @@ class Bundler:
         self._in_flight_bytes = 0
         self._dispatch_scheduled = False
 
-    async def put(self, short: BundleItem, group: int, who: Any = None) -> tuple[int, int]:
-        """Write a file, and return its version and the bytes sent. Raises RaftosError."""
+    def put(self, short: BundleItem, group: int, who: Any = None) -> asyncio.Future[tuple[int, int]]:
+        """Queue a file. The future has its version and the bytes sent, or a RaftosError."""
         loop = asyncio.get_running_loop()
         waiting = _Waiting(short, loop.create_future())
         self._queues.setdefault((group, who), deque()).append(waiting)
@@ -107,7 +107,7 @@ class Bundler:
             # Defer sending, so that files written in the same event loop iteration share one batch.
             self._dispatch_scheduled = True
             loop.call_soon(self._dispatch)
-        return await waiting.done
+        return waiting.done
 
     async def close(self) -> None:
         """Drop the queued files and cancel the uploads in flight. Their callers get Unavailable."""

@@ -64,6 +64,23 @@ def test_each_file_of_a_batch_has_its_own_result(tmp_path):
     run(tmp_path, scenario)
 
 
+def test_batch_reports_ordinary_empty_and_invalid_files_in_order(tmp_path):
+    async def scenario(api, admin):
+        contents = {
+            "/d/empty": "",
+            "/d/small": "x",
+            "/d/../invalid": "x",
+            "/e/large": "x" * 70_000,
+            "/e/last": "y",
+        }
+        items = [{"path": path, "content": content} for path, content in contents.items()]
+        response = await api.post("/v1/files/put_many", {"files": items})
+        assert [each.get("code") for each in response.json["items"]] == [None, None, "invalid", None, None]
+        assert (await admin.files.du("/")).size_bytes == 70_002
+
+    run(tmp_path, scenario)
+
+
 def test_batch_reveals_no_stored_contents(tmp_path):
     async def scenario(api, admin):
         await admin.files.put("/home/bob/a", b"stored")
@@ -85,20 +102,21 @@ def test_batch_reveals_no_stored_contents(tmp_path):
 @pytest.mark.parametrize("fault", ["busy", "unknown outcome", "lost response"])
 def test_batch_is_resent_only_if_nothing_was_written(tmp_path, monkeypatch, fault):
     async def scenario(api, admin):
-        receive, calls = api.files.uploads.receive, []
+        write_bundled = api.files.uploads.write_bundled
+        calls = []
 
         async def faulty(*arguments):
             calls.append(arguments)
             if fault == "busy" and len(calls) == 1:
-                raise NotReady(fault)
-            written = await receive(*arguments)
+                return [NotReady(fault)]
+            written = await write_bundled(*arguments)
             if fault == "unknown outcome":
-                raise OutcomeUnknown(fault)
+                return [OutcomeUnknown(fault)]
             for connection in list(api.connections) if fault == "lost response" else ():
                 connection._transport.abort()
             return written
 
-        monkeypatch.setattr(api.files.uploads, "receive", faulty)
+        monkeypatch.setattr(api.files.uploads, "write_bundled", faulty)
         async with client_of(api, await personal(admin)) as ann:
             [outcome] = await ann.files.put_many([("/home/ann/a", b"x")])
             assert isinstance(outcome, OutcomeUnknown) == (fault in {"unknown outcome", "lost response"})

@@ -24,7 +24,7 @@ def test_bundles_grow_while_the_pipeline_is_nearly_full(round_trip_s, expected):
         bundler._depth.record(0.0, round_trip_s)
         for number, who in enumerate("aaaaaab"):
             short = BundleItem(f"/{number}", Chunk(bytes(32), memoryview(b"x")), "")
-            puts.append(asyncio.create_task(bundler.put(short, 0, who)))
+            puts.append(bundler.put(short, 0, who))
             for _ in range(4):
                 await asyncio.sleep(0)
         for put in puts:
