@@ -26,6 +26,8 @@ ENDED = frozenset({"succeeded", "failed", "cancelled"})
 SLOW_NODE_RETRIES = 5
 """Each lasts as long as the client's timeout."""
 WINDOW = 64
+LOOKAHEAD_FACTOR = 3
+"""A poll covers this multiple of the tasks that the last one found ended, so that waiting costs little."""
 SHORTEST_PAUSE_S = 0.01
 LONGEST_PAUSE_S = 0.5
 ARRAY_POLL_S = 0.1
@@ -76,11 +78,13 @@ class OutputReader:
                 yield events
             return
         done = 0
+        width = WINDOW
         progress_s = time.monotonic()
         while done < whole.count or (follow and whole.state not in ENDED):
-            numbers = range(done + 1, min(done + WINDOW, whole.count) + 1)
+            numbers = range(done + 1, min(done + width, whole.count) + 1)
             tasks = await gather(self._show(f"{name}.{number}") for number in numbers)
             ready = list(takewhile(lambda task: task.state in ENDED or not follow, tasks))
+            width = min(WINDOW, LOOKAHEAD_FACTOR * (len(ready) + 1))
             if ready or (tasks and time.monotonic() - progress_s > FOLLOW_AFTER_S):
                 async for events in self._stored(ready) if ready else self.follow(tasks[0].id):
                     yield events
