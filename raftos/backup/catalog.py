@@ -6,7 +6,7 @@ Creating, verifying and pruning need only the state's `backup_*` views, so they 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from itertools import islice
 from typing import IO
@@ -137,6 +137,11 @@ class Catalog:
     def bucket_rules(self) -> dict[str, files.BucketRules]:
         """Return the S3 rules of each bucket that has any, by its path."""
         return all_rules(self._db)
+
+    def audited(self, actions: Iterable[str]) -> set[tuple[int, str, str]]:
+        """Return the number, action and subject of each audit entry with one of these actions."""
+        query = "SELECT number, action, subject FROM audit WHERE action = ?"
+        return {row for action in actions for row in self._db.execute(query, (action,))}
 
     def folder_attributes(self, path: str) -> files.Attributes:
         return walk.walk(self._db, files.Walk(path, limit=1, deep=False)).attributes or files.Attributes()
