@@ -111,6 +111,19 @@ def test_narrowed_grant_deletes_nothing(synced, options):
     synced(scenario)
 
 
+def test_download_reports_the_files_that_a_narrowed_grant_leaves_outdated(synced):
+    async def scenario(api, fs):
+        async with client_of(api) as admin:
+            token = (await restricted_token(admin, write=["files:/d/sub"])).token
+        await fs.put("/d/a", b"newer")
+        write({"local/own": "own"})
+        async with client_of(api, token) as narrowed:
+            for _ in range(2):
+                assert names_of(await narrowed.files.sync("local", "/d", down=True)) == ["/d/a", "/d/b"]
+
+    synced(scenario)
+
+
 @pytest.mark.parametrize("options", [{"both": True}, {"delete": True}])
 def test_locale_that_cannot_spell_a_name_deletes_nothing(synced, monkeypatch, options):
     async def scenario(_api, fs):

@@ -133,11 +133,11 @@ def _skip_hidden(listing: Listing, seen: Mapping[str, Seen]) -> set[str]:
     """Skip the local entries that a filtered folder may have without showing them, and return them."""
     options = listing.options
     stored = listing.stored
-    if not stored.filtered or not (options.both or (options.down and options.delete)):
+    if not stored.filtered or options.direction == "up":
         return set()
     absent = listing.local.nodes.keys() - stored.nodes.keys()
     hidden = {name for name in absent if name.rpartition("/")[0] in stored.filtered}
-    if options.both:  # The others are new.
+    if options.both or not options.delete:  # The others are new.
         hidden = {name for name in hidden if seen.get(name, UNSEEN).stored}
     for name in sorted(hidden):
         stored.skip(name, HIDDEN)
