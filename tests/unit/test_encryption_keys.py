@@ -8,6 +8,7 @@ from raftos.config.env import read_overrides
 from raftos.encryption import key_source
 from raftos.encryption.key_source import KeySource
 from raftos.encryption.keyring import wrap
+from raftos.encryption.storage import NodeStorage
 from raftos.errors import StartupError
 
 KEY = bytes(range(32))
@@ -51,3 +52,15 @@ def test_only_the_right_key_unwraps():
 
 def test_settings_come_from_the_environment():
     assert read_overrides({"RAFTOS_ENCRYPTION_KEY_FILE": "/key"}) == {"encryption_key_file": "/key"}
+
+
+def test_empty_key_file_variable_creates_no_plaintext_node(tmp_path, monkeypatch):
+    monkeypatch.setenv("RAFTOS_ENCRYPTION_KEY_FILE", "")
+    with pytest.raises(StartupError, match="is empty"):
+        NodeStorage(tmp_path / "data").unlock()
+
+
+def test_empty_key_file_variable_does_not_stop_an_existing_node(tmp_path, monkeypatch):
+    monkeypatch.setenv("RAFTOS_ENCRYPTION_KEY_FILE", "")
+    (tmp_path / "data/journal").mkdir(parents=True)
+    assert NodeStorage(tmp_path / "data").unlock() is None
