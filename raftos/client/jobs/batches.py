@@ -19,7 +19,7 @@ from raftos.client.core import Core
 from raftos.client.jobs.owners import Owner
 from raftos.client.jobs.plans import KEPT, ItemState, UpdatePlan, plan_of, state_of
 from raftos.client.jobs.recipes import current_recipe, input_digests
-from raftos.client.jobs.stored_files import path_of
+from raftos.client.jobs.stored_files import matches_any, path_of
 from raftos.client.jobs.stored_inputs import FoundInputs, StoredRequest, find_inputs, no_match
 from raftos.client.jobs.stored_outputs import writers_of
 from raftos.client.tasks.arrays import split_array
@@ -28,6 +28,7 @@ from raftos.common.textinput import warn
 from raftos.common.wording import first_names
 from raftos.errors import Conflict, NotEnabled
 from raftos.rpc.access import WHOAMI, WhoAmI
+from raftos.state.domains.files.origin_types import input_of
 from raftos.state.domains.tasks import pipeline_types as pipelines
 from raftos.state.domains.tasks.job_types import Batch, BatchMode, Recipe
 from raftos.state.domains.tasks.pipeline_types import (
@@ -170,13 +171,16 @@ class _Run:
         selection = Selection(found, recipe, digests, self._batch)
         if self._pipeline and self._mode != "all":
             selection = await self._compare(self._pipeline, selection)
-        # An inbox may have been emptied on purpose.
-        may_be_empty = draft.may_be_empty or (self._mode == "update" and bool(self._records))
-        if draft.stored and draft.stored.each_file and not (found.items or may_be_empty):
-            raise no_match(draft.stored.each_file, _left_out(results) if results else "")
+        pattern = draft.stored.each_file if draft.stored else None
+        if pattern and not (found.items or draft.may_be_empty or self._was_emptied(pattern)):
+            raise no_match(pattern, _left_out(results) if results else "")
         if results and self._mode == "all":
             warn(_left_out(results))
         return selection
+
+    def _was_emptied(self, pattern: str) -> bool:
+        """Whether an update's pattern matches a former input. Otherwise it is mistyped."""
+        return self._mode == "update" and matches_any(pattern, map(input_of, self._records))
 
     async def _own_results(self, found: FoundInputs) -> set[str]:
         """Return the matches of `each_file` that are results of this work in its folder."""

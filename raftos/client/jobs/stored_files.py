@@ -6,7 +6,7 @@ import asyncio
 import posixpath
 import re
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from concurrent.futures import wait
 from contextlib import suppress
 from typing import NamedTuple
@@ -51,6 +51,11 @@ class Match(NamedTuple):
     @property
     def content(self) -> int:
         return self.stored[1]
+
+
+class _Name(NamedTuple):
+    name: str
+    kind: str
 
 
 class _Entry(NamedTuple):
@@ -105,7 +110,7 @@ async def files_matching(
     if pattern.endswith("/"):
         raise InvalidInput(f"{pattern!r} matches only folders; for their files, write {pattern + '*'!r}")
     pattern = path_of(pattern)
-    base = literal_prefix(pattern).rpartition("/")[0] + "/"
+    base = _base_of(pattern)
     lister = list_folder if among is None else (await _tree_of(core, among)).__getitem__
     matches = await asyncio.to_thread(expand, base, pattern.removeprefix(base), lister, dot_files=True)
     return {
@@ -113,6 +118,27 @@ async def files_matching(
         for path, entry in matches.items()
         if entry.kind == "file" and not _is_excluded(path[1:], excludes)
     }
+
+
+def matches_any(pattern: str, paths: Iterable[str]) -> bool:
+    """Whether a pattern would match one of these absolute paths, if they were files."""
+    tree = defaultdict[str, set[_Name]](set)
+    for path in paths:
+        kind = "file"
+        rest = path
+        while rest:
+            rest, _, name = rest.rpartition("/")
+            tree[f"{rest}/"].add(_Name(name, kind))
+            kind = "folder"
+    pattern = path_of(pattern)
+    base = _base_of(pattern)
+    matches = expand(base, pattern.removeprefix(base), tree.__getitem__, dot_files=True)
+    return any(each.kind == "file" for each in matches.values())
+
+
+def _base_of(pattern: str) -> str:
+    """Return the folder above an absolute pattern's first wildcard, with a trailing slash."""
+    return literal_prefix(pattern).rpartition("/")[0] + "/"
 
 
 async def _tree_of(core: Core, paths: Sequence[str]) -> defaultdict[str, list[_Entry]]:

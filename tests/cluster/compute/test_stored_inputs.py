@@ -435,3 +435,18 @@ def test_retry_of_a_group_does_not_suggest_reuse(ann, cli):
     ann.tasks.wait(job)
     assert "repeat `raftos run`." in cli("task", "retry", job).stderr
     ann.tasks.wait(job)
+
+
+def test_wait_for_a_retried_array_warns_that_it_was_superseded(ann, cli, home):
+    write({"second.sh": '[ "$RAFTOS_TASK_ATTEMPT$(cat "$1")" != 1old ] && cp "$1" $RAFTOS_OUTPUT'})
+    jobs = []
+    for text in ("old", "new"):
+        store(ann, f"{home}/in", {"a": text})
+        jobs.append(
+            ann.jobs.submit("second.sh", ["{}"], each_file=f"{home}/in/*", output_to=f"{home}/out").id
+        )
+        ann.tasks.wait(jobs[-1])
+    ann.tasks.retry(jobs[0])
+    waited = cli("task", "wait", jobs[0])
+    assert waited.exit_code == 0
+    assert "superseded" in waited.stderr

@@ -262,8 +262,13 @@ def test_emptied_inbox_is_no_error_but_a_mistyped_one_is(play):
             await it.files.status("/out")
         await it.put(a="1")
         await it.run(update=True)
+        for mistyped in ("/inn/*", "/in/*.tx", "/*", "/in/*/*"):
+            with pytest.raises(InvalidInput, match="no stored file"):
+                await it.submit(update=True, each_file=mistyped)
         await it.files.rm("/in/a")
-        assert (await it.submit(update=True)).plan.counts == {"no_input": 1}
+        for emptied in ("/in/*", "/in/a", "/**", "raftos:///i*/[a-c]"):
+            job = await it.submit(update=True, each_file=emptied, exclude=["/out", ".jobs"])
+            assert job.plan.counts == {"no_input": 1}
 
     play(scenario)
 

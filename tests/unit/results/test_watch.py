@@ -214,3 +214,33 @@ def test_watch_rejects_what_contradicts_it(play, options):
             await it.client.triggers.add("thumbs", ["{}"], **WATCH | options)
 
     play(scenario)
+
+
+def test_files_that_arrive_during_a_suspension_are_processed_after_it(watch):
+    async def scenario(it, leader):
+        access = it.client.access
+        await access.attach_policy("unrestricted", "user:ann")
+        await it.client.triggers.chown("thumbs", "ann")
+        await leader.run_next()
+        await access.disable_user("ann")
+        await it.files.put("/in/b.png", b"b")
+        for _ in range(3):
+            assert await leader.tick() is None
+        await access.enable_user("ann")
+        assert await leader.run_next() == ["in/b.png"]
+        assert await leader.tick() is None
+
+    watch(scenario)
+
+
+def test_trigger_of_a_former_member_names_the_missing_grant(play, monkeypatch):
+    async def scenario(it):
+        bob = it.people.bob
+        options = WATCH | {"each_file": "/home/bob/*", "output_to": "/lab/out"}
+        await it.client.access.update_policy("personal", write=["trigger:thumbs"])
+        await bob.triggers.add("thumbs", ["{}"], **options)
+        await it.people.ann.teams.remove("lab", "bob")
+        assert await Leader(it, monkeypatch).tick() is None
+        assert "files:/lab/out" in (await bob.triggers.show("thumbs")).warning
+
+    play(scenario)
