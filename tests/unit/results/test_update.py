@@ -254,6 +254,21 @@ def test_records_of_deleted_inputs_expire_and_their_results_stay(play, monkeypat
     play(scenario)
 
 
+@pytest.mark.parametrize("deleted", [None, "/out/sub/a", "/out/sub"])
+def test_earlier_result_that_is_uploaded_again_is_no_edit(play, deleted):
+    async def scenario(it):
+        for text in ("old", "new"):
+            await it.put(a=text)
+            await it.run(update=True, outputs=writing(**{"sub/a": text, "other": text}))
+        if deleted:
+            await it.files.rm(deleted, recursive=True)
+        for text, state in (("old", "lost_output"), ("new", "current"), ("mine", "edited")):
+            await it.files.put("/out/sub/a", text.encode())  # As `backup restore-files` does.
+            assert (await it.plan()).counts == {state: 1}
+
+    play(scenario)
+
+
 def test_emptied_inbox_is_no_error_but_a_mistyped_one_is(play):
     async def scenario(it):
         with pytest.raises(InvalidInput, match="no stored file"):

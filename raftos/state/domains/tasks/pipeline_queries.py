@@ -7,11 +7,13 @@ import sqlite3
 from collections.abc import Callable
 from contextlib import closing
 from functools import cache
+from itertools import islice
 
 from raftos.errors import Conflict
 from raftos.state.command import MAX_ROWS
 from raftos.state.domains.access import principals
 from raftos.state.domains.files.apply import decode_headers
+from raftos.state.domains.files.history import predecessors
 from raftos.state.domains.files.multipart_types import Walk
 from raftos.state.domains.files.origin_types import input_of
 from raftos.state.domains.files.origins import Made, OriginReader
@@ -43,7 +45,14 @@ from raftos.state.domains.tasks.spec import name_of
 
 ROWS_PER_PAGE = 4 * MAX_ROWS
 """The records and outputs that one page checks, in about 50 ms."""
+_SEARCHED_VERSIONS = 100
+_SEARCHED_PREDECESSORS = 3
+"""These bound the search for an earlier result in the history of an edited file."""
 
+_EQUAL_CONTENTS = """
+SELECT content FROM (SELECT content FROM file_versions WHERE file = ? ORDER BY version DESC LIMIT ?)
+JOIN file_contents ON id = content WHERE sha256 = (SELECT sha256 FROM file_contents WHERE id = ?)
+"""
 _RECORDS = "SELECT item, record FROM pipeline_items WHERE pipeline = ?1 AND item {} ?2 {} ORDER BY item"
 _NAMED = "AND item IN (SELECT value FROM json_each(?3))"
 
@@ -116,7 +125,7 @@ def output_state(
         if output.as_of < record.as_of:
             found.add("leftover" if is_unchanged else "whole")
         elif not is_unchanged:
-            found.add(_replacement(origins, newest, item, record))
+            found.add(_replacement(db, origins, newest, item, record))
     by_severity: tuple[Outputs, ...] = ("lost", "leftover", "edited")
     state: Outputs = next((each for each in by_severity if each in found), "whole")
     if state == "edited" and _has_input_for_output(db, path, item, record):
@@ -134,14 +143,34 @@ def _has_input_for_output(db: sqlite3.Connection, folder: str, item: str, record
     return output is not None and not rows.unchanged(db, ROOT, {path[1:]: output})
 
 
-def _replacement(origins: OriginReader, newest: Newest | None, item: str, record: Record) -> Outputs:
+def _replacement(
+    db: sqlite3.Connection, origins: OriginReader, newest: Newest | None, item: str, record: Record
+) -> Outputs:
     """Classify the file that has taken the place of an output."""
     if newest is None:
         return "lost"
     made = origins.find(newest.file, newest.content)
-    if made is None:
-        return "lost" if writer_in(decode_headers(newest.headers)) else "edited"
-    return "whole" if record.recipe and made.origin.is_of(item, record.recipe.digest) else "lost"
+    if made is None and writer_in(decode_headers(newest.headers)):
+        return "lost"
+    results = [made] if made else _equal_results(db, origins, newest)
+    if not results:
+        return "edited"
+    recipe = record.recipe
+    return "whole" if recipe and any(each.origin.is_of(item, recipe.digest) for each in results) else "lost"
+
+
+def _equal_results(db: sqlite3.Connection, origins: OriginReader, newest: Newest) -> list[Made]:
+    """Return the origins of a file's earlier versions that have its bytes.
+
+    A result that returns from a backup or a local copy is a new content, but no edit.
+    """
+    earlier_files = islice(predecessors(db, newest.file), _SEARCHED_PREDECESSORS)
+    found = (
+        origins.find(file, content)
+        for file in (newest.file, *(number for number, _ in earlier_files))
+        for (content,) in db.execute(_EQUAL_CONTENTS, (file, _SEARCHED_VERSIONS, newest.content)).fetchall()
+    )
+    return [made for made in found if made]
 
 
 @in_one_transaction
