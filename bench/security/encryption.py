@@ -9,6 +9,7 @@ import tempfile
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from pathlib import Path
+from unittest.mock import patch
 
 import psutil
 
@@ -45,7 +46,9 @@ def measure(file: Path, keys: int, *, encrypted: bool) -> dict[str, tuple[float,
         subprocess.run(["mount", "-o", "loop,noinit_itable", image, disk], check=True)
         stack.callback(subprocess.run, ["umount", "--lazy", disk], check=True)
         os.environ["RAFTOS_TASK_DIR"] = str(disk)
-        os.environ["RAFTOS_ENCRYPTION_KEY_COMMAND"] = f"echo {os.urandom(32).hex()}" if encrypted else ""
+        if encrypted:
+            key = {"RAFTOS_ENCRYPTION_KEY_COMMAND": f"echo {os.urandom(32).hex()}"}
+            stack.enter_context(patch.dict(os.environ, key))
         cluster = stack.enter_context(closing(Raftos(disk / "home")))
         cluster.start()
         assert ("yes" in cluster.cli("encryption", "status")) == encrypted

@@ -65,13 +65,14 @@ def configured_source(config: Config | AgentConfig | None = None) -> KeySource |
     return source_of(config.encryption_key_file, config.encryption_key_command)
 
 
-def reject_empty_key_file() -> None:
-    """Raise StartupError if the variable of the key file is set, but empty."""
-    if not os.environ.get("RAFTOS_ENCRYPTION_KEY_FILE", "unset").strip():
-        raise StartupError(
-            "RAFTOS_ENCRYPTION_KEY_FILE is empty, so the new node would store its data unencrypted; "
-            "name the key file, or unset the variable"
-        )
+def reject_empty_key_variable() -> None:
+    """Raise StartupError if the variable of a key's source is set, but empty."""
+    for name in ("RAFTOS_ENCRYPTION_KEY_FILE", "RAFTOS_ENCRYPTION_KEY_COMMAND"):
+        if not os.environ.get(name, "unset").strip():
+            raise StartupError(
+                f"{name} is empty, so the new node would store its data unencrypted; "
+                "give it a value, or unset the variable"
+            )
 
 
 def _read_file(file: Path) -> str:

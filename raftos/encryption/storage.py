@@ -22,7 +22,7 @@ from raftos.common.home import home
 from raftos.config import AgentConfig, Config, load, load_agent, task_directories
 from raftos.config.env import apply_overrides
 from raftos.encryption import fscrypt
-from raftos.encryption.key_source import SET_KEY, KeySource, configured_source, reject_empty_key_file
+from raftos.encryption.key_source import SET_KEY, KeySource, configured_source, reject_empty_key_variable
 from raftos.encryption.keyring import Keyring, load_keyring, wrap
 from raftos.errors import Conflict, StartupError
 
@@ -79,7 +79,7 @@ class NodeStorage:
             if keyring is None:
                 if self.source is None:
                     if not any(self.data.glob("*")):
-                        reject_empty_key_file()
+                        reject_empty_key_variable()
                     return None
                 keyring = self._create(self.source)
             if keyring.converting:

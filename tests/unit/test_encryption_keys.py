@@ -54,8 +54,9 @@ def test_settings_come_from_the_environment():
     assert read_overrides({"RAFTOS_ENCRYPTION_KEY_FILE": "/key"}) == {"encryption_key_file": "/key"}
 
 
-def test_empty_key_file_variable_creates_no_plaintext_node(tmp_path, monkeypatch):
-    monkeypatch.setenv("RAFTOS_ENCRYPTION_KEY_FILE", "")
+@pytest.mark.parametrize("name", ["RAFTOS_ENCRYPTION_KEY_FILE", "RAFTOS_ENCRYPTION_KEY_COMMAND"])
+def test_empty_key_variable_creates_no_plaintext_node(tmp_path, monkeypatch, name):
+    monkeypatch.setenv(name, "")
     with pytest.raises(StartupError, match="is empty"):
         NodeStorage(tmp_path / "data").unlock()
 
