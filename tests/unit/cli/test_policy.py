@@ -84,6 +84,21 @@ def test_user_put_names_the_policies_that_it_detached(raftos, access):
     assert "removed" not in raftos(*command).stderr
 
 
+@pytest.mark.parametrize("role", ["viewer", "user"])
+def test_user_put_says_that_the_default_policy_is_private(raftos, access, role):
+    def is_said(name, *options):
+        ran = raftos("user", "put", name, *options, stdin=b"a long password\n")
+        assert ran.exit_code == 0, ran.stderr
+        return "default policy, personal" in ran.stderr
+
+    assert is_said("ann", "--role", role)
+    assert not is_said("bob", "--role", role, "--policy", "unrestricted")
+    assert not is_said("bob", "--role", role)
+    assert not is_said("cy", "--role", "operator")
+    assert raftos("policy", "default", "unrestricted").exit_code == 0
+    assert not is_said("dan", "--role", role)
+
+
 def test_second_registration_names_the_place_that_it_dropped(raftos, access):
     command = ("service", "register", "db", "127.0.0.1:9", "--check", "none")
     assert "removed" not in raftos(*command, "--zone", "a", "--region", "eu").stderr
