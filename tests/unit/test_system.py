@@ -139,6 +139,6 @@ def test_arena_limit_needs_neither_glibc_nor_ctypes_and_is_not_inherited(monkeyp
 )
 def test_memory_of_pods_matches_the_sizing_table(file, column):
     root = Path(__file__).parents[2]
-    rows = re.findall(r"(?m)^\| memory.*", (root / "docs/reference/installation.md").read_text())
+    rows = re.findall(r"(?m)^\| memory.*", (root / "docs/limits.md").read_text())
     sizes = ["".join(re.findall(r"(\d+) (.i)B", row)[column]) for row in rows]
     assert re.findall(r"memory: (\w+)", (root / f"deploy/{file}.yaml").read_text())[:2] == sizes
