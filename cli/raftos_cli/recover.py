@@ -68,7 +68,7 @@ def recover(
     run.output.say(
         f"{value['member']} is the only voter of {value['cluster']!r} now, in term {value['term']}, and "
         f"continues without {lost} other{'' if lost == 1 else 's'}. Next, rejoin the other "
-        "members and start this one, in the order of docs/operations/disaster-recovery.md."
+        "members and start this one, in the order of 'Disaster recovery' in the manual."
     )
     run.output.say(
         "Then repeat recent revocations: a revoked token, a removed user or a withdrawn grant works again if "

@@ -22,7 +22,7 @@ REVOCATIONS = (
 )
 SUSPECT = (
     "backup %s may hold a changed value, because the members had different states; it does not count for "
-    "`prune`. See docs/operations/repair.md"
+    "`prune`. See 'Repair a member' in the manual"
 )
 
 

@@ -12,7 +12,7 @@ MIN_VERSION = (3, 37)
 """The first version with `STRICT` tables."""
 REMEDY = (
     "install raftos on a Python with its own SQLite, such as conda-forge's: "
-    "`micromamba create -p /opt/raftos -c conda-forge python=3.13 pip`; see docs/operations/install.md"
+    "`micromamba create -p /opt/raftos -c conda-forge python=3.13 pip`; see 'Installation' in the manual"
 )
 
 

@@ -96,7 +96,7 @@ INTERRUPTED_MARKER = "interrupted"
 """A folder beside OUTPUT_FOLDER: the node stopped the attempt, so its outputs give way in a full quota."""
 PATH_CHANGED = (
     "the checkpoint resumed under another path, so absolute paths in it are stale; "
-    "check the result, and see 'Paths' in docs/reference/jobs.md"
+    "check the result, and see 'Jobs reference' in the manual, under 'Paths'"
 )
 NOT_KEPT = (
     "the files in $RAFTOS_CHECKPOINT are not kept for the next attempt; run `raftos-checkpoint` after each "

@@ -188,6 +188,6 @@ def outdated_warnings(nodes: Iterable[Node]) -> Iterator[Alarm]:
         if node.level < MIN_LEVEL:
             text = (
                 f"its daemon or its supervisor is older than {MIN_VERSION}, so it gets no new tasks; upgrade "
-                "the daemon, and see 'Restart old supervisors' in docs/operations/upgrade.md"
+                "the daemon, and drain the node to restart its supervisor; see 'Upgrade' in the manual"
             )
             yield Alarm("OUTDATED_NODE", text, node.name)

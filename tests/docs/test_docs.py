@@ -181,6 +181,22 @@ def test_links_name_existing_anchors(page):
     assert not broken
 
 
+def test_messages_cite_existing_titles():
+    """A wheel has no docs/, so a message cites a page as `'TITLE' in the manual`."""
+    files = [
+        file
+        for name in ("raftos", "cli")
+        for kind in ("py", "js")
+        for file in (ROOT / name).rglob(f"*.{kind}")
+    ]
+    texts = [file.read_text(encoding="utf-8") for file in files]
+    citing = [text for text in texts if " in the manual" in text]
+    cited = {title for text in citing for title in re.findall(r"['“]([\w ]+)['”] in the manual", text)}
+    titles = {page.read_text(encoding="utf-8").partition("\n")[0].removeprefix("# ") for page in pages()}
+    assert cited
+    assert cited <= titles
+
+
 def test_messages_and_deployment_files_name_existing_anchors():
     files = [file for name in ("raftos", "cli", "deploy") for file in (ROOT / name).rglob("*.*")]
     texts = [file.read_bytes() for file in files if file.is_file() and file.suffix != ".pyc"]

@@ -15,7 +15,7 @@ from raftos.consensus.journal.records import segment_number
 from raftos.consensus.journal.segment import SegmentReader
 from raftos.consensus.journal.storage import FileStorage
 
-ADVICE = "do not stop this member, which could not start again; see docs/operations/repair.md"
+ADVICE = "do not stop this member, which could not start again; see 'Repair a member' in the manual"
 CONFIRM_S = 0.5
 """The wait before damage is checked again, in which a write in progress can finish."""
 PACE_RECORDS = 256

@@ -17,7 +17,7 @@ from raftos.errors import Conflict
 _ADVICE = (
     "nothing was changed. If another member is intact, let this one rejoin, after `raftos recover` on that "
     "member if the majority is lost. Otherwise restore a backup, or the newest file in this member's "
-    "snapshots directory: see docs/operations/backup.md"
+    "snapshots directory; see 'Backup and restore' in the manual"
 )
 
 

@@ -209,7 +209,7 @@ def _corrupt(inputs: AlarmInputs) -> Iterable[Alarm]:
             CORRUPT,
             f"{names} have different states at entry {min(suspects.values())}, and no state has a majority. "
             "Each checks itself, and none is overwritten. If this persists, stop writing, compare them with "
-            "a backup, and let the wrong ones rejoin; see docs/operations/repair.md",
+            "a backup, and let the wrong ones rejoin; see 'Repair a member' in the manual",
         )
 
 

@@ -22,7 +22,7 @@ from raftos.common.durable import write_file
 FILE_NAME = "corrupt.json"
 REMEDY = (
     "unless it repairs itself, rebuild its state, or let it rejoin with `raftos dev rejoin N` or `raftos "
-    "start --rejoin`; see docs/operations/repair.md"
+    "start --rejoin`; see 'Repair a member' in the manual"
 )
 
 _log = structlog.get_logger(__name__)

@@ -22,7 +22,7 @@ function alarmProblem({ alarm, node, message }) {
   return {
     subject: html`${alarm} ${node && link(node, "nodes", node)}`,
     cause: withCode(cause),
-    next: withCode(remedy.join("; ") || `see ${alarm} in the manual's page of alarms`),
+    next: withCode(remedy.join("; ") || `see “Alarms” in the manual, under ${alarm}`),
   };
 }
 
