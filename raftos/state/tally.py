@@ -94,10 +94,15 @@ _ADD = "INSERT OR IGNORE INTO tallies (name, value, most, since) VALUES (?, 0, ?
 _SAVE = "UPDATE tallies SET value = ?, most = ? WHERE name = ?"
 
 
+def stored_value(db: sqlite3.Connection, name: str) -> int:
+    """Return a tally's value, for code that has no `Context`."""
+    row = db.execute("SELECT value FROM tallies WHERE name = ?", (name,)).fetchone()
+    return int(row[0]) if row else 0
+
+
 def enabled_level(db: sqlite3.Connection) -> int:
     """Return the enabled feature level, for code that has no `Context`."""
-    row = db.execute("SELECT value FROM tallies WHERE name = ?", (CLUSTER_LEVEL,)).fetchone()
-    return max(row[0] if row else 0, FIRST_LEVEL)
+    return max(stored_value(db, CLUSTER_LEVEL), FIRST_LEVEL)
 
 
 class Tallies:

@@ -75,8 +75,7 @@ class TriggerController:
         planner.confirm()
         if commands:
             return 0
-        has_queued = any(record.queued and not record.paused for record in planner.triggers)
-        return QUEUE_POLL_S if has_queued else 1
+        return QUEUE_POLL_S if any(map(planner.is_waiting, planner.triggers)) else 1
 
     def alarms(self) -> Iterator[Alarm]:
         count = sum(1 for record in self._planner.triggers if self._planner.problem_of(record))

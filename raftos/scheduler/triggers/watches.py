@@ -2,17 +2,48 @@
 
 from __future__ import annotations
 
+import hashlib
+import sqlite3
 from collections.abc import Iterable
+
+import msgspec
 
 from raftos.common.patterns import GLOBSTAR, literal_folder, name_matcher
 from raftos.member.policy.events import Event
+from raftos.state.domains.access import CHANGES
+from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.triggers.records import TriggerRecord
 from raftos.state.domains.triggers.types import ALL_FILES, TriggerSource
 from raftos.state.domains.triggers.watches import encode_changes
+from raftos.state.tally import enabled_level, stored_value
 
 WATCHED_EVENTS = frozenset({"files.written", "files.moved", "files.made", "files.removed"})
 CHECK_ALL_MS = 3_600_000
 """Bounds the delay of what no event announces, such as a deleted result or a new version of a secret."""
+_DIGEST_BYTES = 8
+"""A collision only delays a check by `CHECK_ALL_MS`."""
+
+
+class GrantDigests:
+    """The digests of owners' grants. They are computed again only after a change of access."""
+
+    def __init__(self) -> None:
+        self._as_of: tuple[int, int] | None = None
+        self._by_principal: dict[str, str] = {}
+
+    def refresh(self, db: sqlite3.Connection) -> None:
+        """Drop the digests if access has changed. The built-in policies also depend on the feature level."""
+        as_of = stored_value(db, CHANGES), enabled_level(db)
+        if as_of != self._as_of:
+            self._as_of = as_of
+            self._by_principal.clear()
+
+    def of(self, db: sqlite3.Connection, principal: str) -> str:
+        if principal not in self._by_principal:
+            grants = grants_of(db, principal)
+            encoded = msgspec.json.encode((grants.restricted, grants.read, grants.write))
+            self._by_principal[principal] = hashlib.blake2b(encoded, digest_size=_DIGEST_BYTES).hexdigest()
+        return self._by_principal[principal]
 
 
 def watched_paths(source: TriggerSource) -> list[str]:

@@ -11,10 +11,12 @@ from raftos.client.flows.plans import PLAN_FILE, read_plan
 from raftos.errors import InvalidInput
 from raftos.scheduler.triggers.planner import TriggerPlanner
 from raftos.scheduler.triggers.watches import CHECK_ALL_MS
+from raftos.state import events
 from raftos.state.domains import tasks
 from raftos.state.domains.tasks.job_types import KNOWN_FAILURES_CODE
 from raftos.state.domains.tasks.queries import submission_of
 from raftos.state.domains.tasks.spec import agent_level
+from raftos.state.domains.triggers.steps import Checkpoint
 from tests.unit.api.harness import advancing
 from tests.unit.results.test_order import failing
 from tests.unit.results.worker import NODE, named_after_item
@@ -44,6 +46,12 @@ class Leader:
         self.planner.confirm()
         last = (await self.client.triggers.show("thumbs")).last
         return last.task if last and last.state == "pending" else None
+
+    async def hand_over(self):
+        """Replace the planner, after a checkpoint that keeps the next one from reading past events."""
+        revision = self.worker.people.api.member.read_now(events.last_revision)
+        await self.worker.own(Checkpoint(1, revision))
+        self.planner = TriggerPlanner(1)
 
     def spec_of(self, run):
         return self.worker.people.api.member.read_now(lambda db: submission_of(db, run)).spec
@@ -216,7 +224,8 @@ def test_watch_rejects_what_contradicts_it(play, options):
     play(scenario)
 
 
-def test_files_that_arrive_during_a_suspension_are_processed_after_it(watch):
+@pytest.mark.parametrize("has_new_leader", [False, True])
+def test_files_that_arrive_during_a_suspension_are_processed_after_it(watch, has_new_leader):
     async def scenario(it, leader):
         access = it.client.access
         await access.attach_policy("unrestricted", "user:ann")
@@ -226,6 +235,8 @@ def test_files_that_arrive_during_a_suspension_are_processed_after_it(watch):
         await it.files.put("/in/b.png", b"b")
         for _ in range(3):
             assert await leader.tick() is None
+        if has_new_leader:
+            await leader.hand_over()
         await access.enable_user("ann")
         assert await leader.run_next() == ["in/b.png"]
         assert await leader.tick() is None
@@ -244,3 +255,42 @@ def test_trigger_of_a_former_member_names_the_missing_grant(play, monkeypatch):
         assert "files:/lab/out" in (await bob.triggers.show("thumbs")).warning
 
     play(scenario)
+
+
+async def give_to_ann(it, leader):
+    """Make ann the trigger's owner, with the policy `inputs` as her only access to /in."""
+    access = it.client.access
+    await access.update_policy("personal", write=["trigger:thumbs", "files:/out"])
+    await access.set_policy("inputs", read=["files:/in"])
+    for policy in ("personal", "inputs"):
+        await access.attach_policy(policy, "user:ann")
+    await it.client.triggers.chown("thumbs", "ann")
+    await leader.run_next()
+
+
+@pytest.mark.parametrize("has_new_leader", [False, True])
+def test_files_that_become_visible_are_processed(watch, has_new_leader):
+    async def scenario(it, leader):
+        await give_to_ann(it, leader)
+        await it.client.access.set_policy("inputs", read=["files:/in/a.png"])
+        await leader.run_next()
+        await it.files.put("/in/b.png", b"b")
+        assert await leader.tick() is None
+        await it.client.access.set_policy("inputs", read=["files:/in"])
+        if has_new_leader:
+            await leader.hand_over()
+        assert await leader.run_next() == ["in/b.png"]
+        assert await leader.tick() is None
+
+    watch(scenario)
+
+
+def test_change_of_another_users_access_starts_no_run(watch):
+    async def scenario(it, leader):
+        await give_to_ann(it, leader)
+        await it.client.access.attach_policy("inputs", "user:bob")
+        assert await leader.tick() is None
+        await leader.hand_over()
+        assert await leader.tick() is None
+
+    watch(scenario)

@@ -85,6 +85,13 @@ class TriggerRecord(msgspec.Struct, omit_defaults=True):
     """The periods that had already run when the cursor was moved back before them."""
     checked_ms: int = 0
     """With `watch`: when a check of all files was last queued. 0 makes the next one due."""
+    checked_grants: str = ""
+    """With `watch`: the digest of its owner's grants at that time. Other grants make the next one due."""
+
+    @property
+    def queues_while_suspended(self) -> bool:
+        """A watching trigger owes a run for every change, and needs only one place in its queue for them."""
+        return bool(self.settings.source.watch)
 
     def ran_after(self, time_ms: int) -> list[tuple[int, int]] | None:
         """Periods that contain every later occurrence that has run or is queued; None if they are unknown."""

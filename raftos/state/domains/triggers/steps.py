@@ -10,7 +10,7 @@ from typing import Annotated, ClassVar
 
 import msgspec
 
-from raftos.levels import OUTCOMES_SINCE, SCHEDULE_REWIND_SINCE, TRIGGERS_SINCE
+from raftos.levels import OUTCOMES_SINCE, RESULTS_SINCE, SCHEDULE_REWIND_SINCE, TRIGGERS_SINCE
 from raftos.state.command import Command, Ok, Rejected, Result, described
 from raftos.state.domain import Context, deposed
 from raftos.state.domains.tasks import Term
@@ -18,6 +18,7 @@ from raftos.state.domains.triggers import records, runs, watches
 from raftos.state.domains.triggers.apply import submit_run
 from raftos.state.domains.triggers.records import Occurrence, TriggerRecord
 from raftos.state.domains.triggers.types import ALL_FILES, MAX_QUEUED, TriggerCommand
+from raftos.state.features import since
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 MAX_EARLY = 200
@@ -26,6 +27,7 @@ INSERT INTO trigger_queue (name, number, occurrence)
 SELECT ?1, ifnull(max(number), 0) + 1, ?2 FROM trigger_queue WHERE name = ?1
 """
 _FIRST = "SELECT number, occurrence FROM trigger_queue WHERE name = ? ORDER BY number LIMIT 1"
+_OUTDATED = Rejected("conflict", "the trigger changed after this step was planned")
 
 
 class Advance(TriggerCommand, frozen=True, tag="triggers.advance"):
@@ -39,6 +41,11 @@ class Advance(TriggerCommand, frozen=True, tag="triggers.advance"):
     alarmed: Annotated[tuple[str, ...], described("The nodes for which the alarm is active.")] = ()
     occurrences: Annotated[tuple[Occurrence, ...], described("Oldest first.")] = ()
     gap: Annotated[str, described("Describes the occurrences that were lost, if any.")] = ""
+    grants: Annotated[
+        str | msgspec.UnsetType,
+        described("With `watch`: the digest of the owner's grants when the occurrences were planned."),
+        since(RESULTS_SINCE),
+    ] = msgspec.UNSET
 
 
 class Review(TriggerCommand, frozen=True, tag="triggers.review"):
@@ -89,8 +96,11 @@ def apply_advance(db: sqlite3.Connection, command: Advance, context: Context) ->
     if refusal := deposed(command.term, context):
         return refusal
     record = records.load(db, command.name)
-    if record is None or record.modified != command.modified or records.suspension(db, record):
-        return Rejected("conflict", "the trigger changed after this step was planned")
+    if record is None or record.modified != command.modified:
+        return _OUTDATED
+    is_suspended = bool(records.suspension(db, record))
+    if is_suspended and not record.queues_while_suspended:
+        return _OUTDATED
     if record.settings.source.cron and context.level >= SCHEDULE_REWIND_SINCE:
         _note_step(record, command)
     record.cursor = command.cursor
@@ -99,14 +109,14 @@ def apply_advance(db: sqlite3.Connection, command: Advance, context: Context) ->
     is_running = records.blocking_run(db, record) is not None
     occurrences = command.occurrences
     if record.settings.source.watch:
-        occurrences = _note_changes(db, record, occurrences, context)
+        occurrences = _note_changes(db, record, command, context)
     accepted = occurrences[: _room(record, is_running=is_running)]
     for blob in map(records.encode, accepted):
         db.execute(_PUSH, (record.name, blob))
         context.counts[STATE_BYTES] += ROW_BYTES + len(blob)
     record.queued += len(accepted)
     record.skipped += len(occurrences) - len(accepted)
-    if record.queued and not is_running:
+    if record.queued and not (is_running or is_suspended):
         [(number, blob)] = db.execute(_FIRST, (record.name,))
         record.blocked = isinstance(
             submit_run(db, record, records.decode_occurrence(blob), context), Rejected
@@ -119,15 +129,16 @@ def apply_advance(db: sqlite3.Connection, command: Advance, context: Context) ->
 
 
 def _note_changes(
-    db: sqlite3.Connection, record: TriggerRecord, occurrences: tuple[Occurrence, ...], context: Context
+    db: sqlite3.Connection, record: TriggerRecord, command: Advance, context: Context
 ) -> tuple[Occurrence, ...]:
     """Merge a watching trigger's occurrences into the one that waits. Returns those left to queue."""
-    for each in occurrences:
+    for each in command.occurrences:
         if each.data == ALL_FILES:
             record.checked_ms = each.time_ms
+            record.checked_grants = command.grants or ""
         if record.queued:
             watches.merge(db, record, each, context)
-    return () if record.queued else occurrences
+    return () if record.queued else command.occurrences
 
 
 def _note_step(record: TriggerRecord, command: Advance) -> None:
