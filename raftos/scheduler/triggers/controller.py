@@ -78,7 +78,7 @@ class TriggerController:
         return QUEUE_POLL_S if any(map(planner.is_waiting, planner.triggers)) else 1
 
     def alarms(self) -> Iterator[Alarm]:
-        count = sum(1 for record in self._planner.triggers if self._planner.problem_of(record))
+        count = sum(1 for record in self._planner.triggers if self._planner.is_failing(record))
         if count:
             yield Alarm(  # It names no trigger, because every user can read it.
                 TRIGGER_FAILED,
@@ -111,7 +111,7 @@ class TriggerController:
             labels=labels,
         )
         for record in self._planner.triggers:
-            failed.add_metric([record.name], bool(self._planner.problem_of(record)))
+            failed.add_metric([record.name], self._planner.is_failing(record))
             succeeded.add_metric([record.name], record.succeeded_ms / 1000)
             runs.add_metric([record.name], record.fired)
             skipped.add_metric([record.name], record.skipped)

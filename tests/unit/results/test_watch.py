@@ -294,3 +294,18 @@ def test_change_of_another_users_access_starts_no_run(watch):
         assert await leader.tick() is None
 
     watch(scenario)
+
+
+def test_alarm_names_the_missing_grant_of_a_blocked_trigger(watch):
+    async def scenario(it, leader):
+        await give_to_ann(it, leader)
+        await it.client.triggers.add("page", ["true"], alarm="TRIGGER_FAILED")
+        await it.client.access.update_policy("personal", remove=["files:/out"])
+        await it.files.put("/in/b.png", b"b")
+        for _ in range(2):
+            assert await leader.tick() is None
+        run = (await it.client.triggers.show("page")).last.task
+        [alarm] = json.loads(leader.spec_of(run).env["RAFTOS_TRIGGER_DATA"])["alarms"]
+        assert "files:/out" in alarm["message"]
+
+    watch(scenario)

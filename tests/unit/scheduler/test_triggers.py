@@ -336,7 +336,7 @@ def test_each_failing_or_suspended_trigger_fires_the_alarm_once(world):
     assert [each["trigger"] for data in world.data() for each in data.get("alarms", ())] == ["bad", "anns"]
     world.ok(triggers.PauseTrigger("bad", ADMIN))
     world.wait(1, leader)
-    assert {each.name for each in leader.triggers if leader.problem_of(each)} == {"anns", "job"}
+    assert {each.name for each in leader.triggers if leader.is_failing(each)} == {"anns", "job"}
 
 
 @pytest.mark.parametrize("source", [{"event": "kv"}, {"cron": "* * * * *"}])

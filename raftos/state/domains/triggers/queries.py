@@ -12,7 +12,6 @@ from raftos.common.cron import next_occurrence
 from raftos.errors import InvalidInput, NotFound
 from raftos.state.clock import wall_of
 from raftos.state.domains.tasks import waits
-from raftos.state.domains.tasks.outputs import check_destination
 from raftos.state.domains.tasks.spec import Spec, defined_command, job_of
 from raftos.state.domains.triggers import records, runs
 from raftos.state.domains.triggers.records import TriggerRecord
@@ -45,15 +44,6 @@ def _run(
     )
 
 
-def _problem_of(db: sqlite3.Connection, record: TriggerRecord) -> str:
-    """Return why a trigger is failing. Its record does not say why a submission was rejected."""
-    if record.blocked and not record.stuck:
-        rejected = check_destination(db, record.origin, records.spec_of(db, record.name))
-        if rejected:
-            return f"runs stay queued because they cannot store their outputs: {rejected.message}"
-    return record.problem
-
-
 def _summary(db: sqlite3.Connection, record: TriggerRecord) -> Trigger:
     """Derive a trigger's status, including its next and last runs, from its record."""
     source = record.settings.source
@@ -76,8 +66,8 @@ def _summary(db: sqlite3.Connection, record: TriggerRecord) -> Trigger:
         fired=record.fired,
         skipped=record.skipped,
         queued=record.queued,
-        warning=suspension or "; ".join(filter(None, (_problem_of(db, record), record.gap))),
-        failing=not record.paused and bool(suspension or record.problem),
+        warning=suspension or "; ".join(filter(None, (records.problem_of(db, record), record.gap))),
+        failing=not record.paused and bool(suspension or record.has_problem),
         succeeded_ms=record.succeeded_ms or None,
     )
 

@@ -13,6 +13,7 @@ from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.tasks import Spec
 from raftos.state.domains.tasks.notices import room_rejection
+from raftos.state.domains.tasks.outputs import check_destination
 from raftos.state.domains.triggers.types import (
     KEPT_RUNS,
     Overlap,
@@ -103,15 +104,9 @@ class TriggerRecord(msgspec.Struct, omit_defaults=True):
         return [(each, each) for each in times if each > time_ms]
 
     @property
-    def problem(self) -> str:
-        """Why the record raises TRIGGER_FAILED; empty if it does not."""
-        if self.stuck:
-            return f"run {self.stuck} is stuck"
-        if self.blocked:
-            return (
-                "runs stay queued because the quota `tasks.kept` or a limit of its owner's policy is reached"
-            )
-        return f"run {self.failed} failed" if self.failed else ""
+    def has_problem(self) -> bool:
+        """Whether the record raises TRIGGER_FAILED. `problem_of` says why."""
+        return bool(self.stuck or self.blocked or self.failed)
 
 
 encode = encode_compact
@@ -165,6 +160,19 @@ def suspension(db: sqlite3.Connection, record: TriggerRecord) -> str | None:
     if grants.allows("write", "tasks", "") and grants.allows("write", "trigger", record.name):
         return None
     return f"its owner needs write grants for tasks and trigger:{record.name}"
+
+
+def problem_of(db: sqlite3.Connection, record: TriggerRecord) -> str | None:
+    """Return why a trigger's record raises TRIGGER_FAILED, or None if it does not."""
+    if record.stuck:
+        return f"run {record.stuck} is stuck"
+    if not record.blocked:
+        return f"run {record.failed} failed" if record.failed else None
+    # The record does not say why the submission was rejected.
+    rejected = check_destination(db, record.origin, spec_of(db, record.name))
+    if rejected:
+        return f"runs stay queued because they cannot store their outputs: {rejected.message}"
+    return "runs stay queued because the quota `tasks.kept` or a limit of its owner's policy is reached"
 
 
 def skip_occurrences(db: sqlite3.Connection, context: Context, wall_ms: int) -> None:
