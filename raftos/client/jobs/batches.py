@@ -19,7 +19,7 @@ from raftos.client.core import Core
 from raftos.client.jobs.owners import Owner
 from raftos.client.jobs.plans import KEPT, ItemState, UpdatePlan, plan_of, state_of
 from raftos.client.jobs.recipes import current_recipe, input_digests
-from raftos.client.jobs.stored_files import matches_any, path_of
+from raftos.client.jobs.stored_files import path_of, paths_matching
 from raftos.client.jobs.stored_inputs import FoundInputs, StoredRequest, find_inputs, no_match
 from raftos.client.jobs.stored_outputs import writers_of
 from raftos.client.tasks.arrays import split_array
@@ -122,8 +122,11 @@ class _Run:
         self._batch: Batch | None = None
         self._has_records = False
         self._records: dict[str, ItemRecord] = {}
+        self._hidden: set[str] = set()
+        """The recorded items that may still be inputs, although the owner's grants do not show them."""
+        self._pattern = draft.stored.each_file if draft.stored else None
         arguments = draft.arguments
-        has_items = bool(arguments.get("items") or (draft.stored and draft.stored.each_file))
+        has_items = bool(arguments.get("items") or self._pattern)
         self._is_recorded = has_items and (arguments.get("together") or 1) == 1
         """Whether the pipeline has a record of each item."""
         self._mode: BatchMode = draft.mode if self._is_recorded else "all"
@@ -171,7 +174,7 @@ class _Run:
         selection = Selection(found, recipe, digests, self._batch)
         if self._pipeline and self._mode != "all":
             selection = await self._compare(self._pipeline, selection)
-        pattern = draft.stored.each_file if draft.stored else None
+        pattern = self._pattern
         if pattern and not (found.items or draft.may_be_empty or self._was_emptied(pattern)):
             raise no_match(pattern, _left_out(results) if results else "")
         if results and self._mode == "all":
@@ -180,7 +183,7 @@ class _Run:
 
     def _was_emptied(self, pattern: str) -> bool:
         """Whether an update's pattern matches a former input. Otherwise it is mistyped."""
-        return self._mode == "update" and matches_any(pattern, map(input_of, self._records))
+        return self._mode == "update" and bool(paths_matching(pattern, map(input_of, self._records)))
 
     async def _own_results(self, found: FoundInputs) -> set[str]:
         """Return the matches of `each_file` that are results of this work in its folder."""
@@ -227,11 +230,21 @@ class _Run:
             for item, digest in zip(items, selection.digests, strict=True)
         }
         kept = {item: self._records[item].task for item, state in states.items() if state in KEPT}
+        self._hidden = self._hidden_items(selection.found)
+        states |= dict.fromkeys(self._hidden, ItemState.HIDDEN)
         former = [item for item, record in self._records.items() if record.task and item not in states]
         states |= dict.fromkeys(former, ItemState.NO_INPUT)
         lists_unrecorded = is_whole and has_other_files and self._mode == "update"
         unrecorded = await self._unrecorded(pipeline) if lists_unrecorded else []
         return selection._replace(plan=plan_of(states, unrecorded), kept=kept)
+
+    def _hidden_items(self, found: FoundInputs) -> set[str]:
+        """Return the inputs of the last update whose absence from a filtered listing proves nothing."""
+        if not (self._pattern and found.filtered.visible_names):
+            return set()
+        by_path = {input_of(item): item for item, record in self._records.items() if not record.is_unlisted}
+        unseen = filter(found.filtered.may_hide, by_path)
+        return {by_path[path] for path in paths_matching(self._pattern, unseen)}
 
     async def _read_records(self, query: pipelines.ListRecords) -> bool:
         """Return whether the folder has other files than the unchanged outputs in these records."""
@@ -275,5 +288,5 @@ class _Run:
         for item, record in self._records.items():
             if item in selection.kept and (record.is_contested or record.is_unlisted):
                 yield ItemClaim(item, "keep", task=record.task)
-            elif item not in digests and not record.is_unlisted:
+            elif not (item in digests or item in self._hidden or record.is_unlisted):
                 yield ItemClaim(item, "unlist")

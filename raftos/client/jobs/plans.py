@@ -31,6 +31,7 @@ class ItemState(StrEnum):
     EARLIER_SCRIPT = "earlier_script"
     FAILED = "failed"
     NO_INPUT = "no_input"
+    HIDDEN = "hidden"
 
 
 _DUE = {
@@ -49,6 +50,7 @@ _SKIPPED = {
     ItemState.EARLIER_SCRIPT: "kept from an earlier script",
     ItemState.FAILED: "failed earlier",
     ItemState.NO_INPUT: "no longer an input",
+    ItemState.HIDDEN: "hidden by your grants",
 }
 KEPT = frozenset({ItemState.CURRENT, ItemState.EDITED, ItemState.EARLIER_SCRIPT})
 """The states of the items whose stored result stands for this run."""

@@ -6,10 +6,12 @@ import asyncio
 import posixpath
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import wait
 from contextlib import suppress
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from raftos.client.core import Core
 from raftos.client.files.excludes import Excludes
@@ -53,6 +55,22 @@ class Match(NamedTuple):
         return self.stored[1]
 
 
+class FilteredFolders(NamedTuple):
+    """The listed folders of which the caller's grants may hide entries."""
+
+    visible_names: Mapping[str, frozenset[str]] = {}
+    """By the folder's path, with a trailing slash."""
+
+    def may_hide(self, path: str) -> bool:
+        """Whether a file may exist at this absolute path although no listing had it."""
+        while path:
+            path, _, name = path.rpartition("/")
+            visible = self.visible_names.get(f"{path}/")
+            if visible is not None:
+                return name not in visible
+        return False
+
+
 class _Name(NamedTuple):
     name: str
     kind: str
@@ -74,7 +92,7 @@ async def files_at(core: Core, path: str, excludes: Excludes) -> StoredTable:
     except Conflict:  # It is a folder, and the caller may read all of it.
         pass
     table: StoredTable = {top: (path, 0, "", False)}
-    for found in await walk(core, path, deep=True):
+    for found in (await walk(core, path, deep=True)).items:
         name = f"{top}/{found.name}"
         if _is_excluded(name, excludes):
             continue
@@ -93,15 +111,26 @@ def has_folder(path: str, folder: str, excludes: Excludes) -> bool:
 
 async def files_matching(
     core: Core, pattern: str, excludes: Excludes, among: Sequence[str] | None = None
-) -> dict[str, Match]:
-    """Return the files that match, sorted, by their paths without the first slash. Raises as `files_at`.
+) -> tuple[dict[str, Match], FilteredFolders]:
+    """Return the files that match, sorted, by their paths without the first slash, and what may hide others.
 
-    With `among`, only those paths are looked up, and no folder is listed.
+    With `among`, only those paths are looked up, and no folder is listed. Raises as `files_at`.
     """
     loop = asyncio.get_running_loop()
+    visible_names: dict[str, frozenset[str]] = {}
+
+    async def entries_of(folder: str) -> list[_Entry]:
+        try:
+            listed = await walk(core, folder.removesuffix("/") or "/", deep=False)
+        except NotFound:  # A folder can vanish with its last file.
+            return []
+        entries = [_entry_of(found) for found in listed.items]
+        if listed.is_filtered:
+            visible_names[folder] = frozenset(entry.name for entry in entries)
+        return entries
 
     def list_folder(folder: str) -> list[_Entry]:
-        listing = asyncio.run_coroutine_threadsafe(_entries(core, folder.removesuffix("/") or "/"), loop)
+        listing = asyncio.run_coroutine_threadsafe(entries_of(folder), loop)
         while not wait([listing], _CHECK_LOOP_S).done:
             if listing.cancelled() or not loop.is_running():
                 raise Conflict("the client was closed")
@@ -113,15 +142,16 @@ async def files_matching(
     base = _base_of(pattern)
     lister = list_folder if among is None else (await _tree_of(core, among)).__getitem__
     matches = await asyncio.to_thread(expand, base, pattern.removeprefix(base), lister, dot_files=True)
-    return {
+    by_name = {
         path[1:]: Match(_version_of(path, entry.found), entry.found.version)
         for path, entry in matches.items()
         if entry.kind == "file" and not _is_excluded(path[1:], excludes)
     }
+    return by_name, FilteredFolders(visible_names)
 
 
-def matches_any(pattern: str, paths: Iterable[str]) -> bool:
-    """Whether a pattern would match one of these absolute paths, if they were files."""
+def paths_matching(pattern: str, paths: Iterable[str]) -> set[str]:
+    """Return those of these absolute paths that a pattern would match, if they were files."""
     tree = defaultdict[str, set[_Name]](set)
     for path in paths:
         kind = "file"
@@ -133,7 +163,7 @@ def matches_any(pattern: str, paths: Iterable[str]) -> bool:
     pattern = path_of(pattern)
     base = _base_of(pattern)
     matches = expand(base, pattern.removeprefix(base), tree.__getitem__, dot_files=True)
-    return any(each.kind == "file" for each in matches.values())
+    return {path for path, each in matches.items() if each.kind == "file"}
 
 
 def _base_of(pattern: str) -> str:
@@ -160,26 +190,21 @@ async def _tree_of(core: Core, paths: Sequence[str]) -> defaultdict[str, list[_E
     return tree
 
 
-async def _entries(core: Core, folder: str) -> list[_Entry]:
-    try:
-        listed = await walk(core, folder, deep=False)
-    except NotFound:  # A folder can vanish with its last file.
-        return []
-    return [
-        _Entry(found.name.removesuffix("/"), "folder" if found.name.endswith("/") else "file", found)
-        for found in listed
-    ]
+def _entry_of(found: files.Found) -> _Entry:
+    return _Entry(found.name.removesuffix("/"), "folder" if found.name.endswith("/") else "file", found)
 
 
-async def walk(core: Core, folder: str, *, deep: bool) -> list[files.Found]:
-    """List a folder's entries with their headers. Raises NotFound."""
+async def walk(core: Core, folder: str, *, deep: bool) -> files.FoundFiles:
+    """List a folder's entries with their headers, as one page. Raises NotFound."""
     listed: list[files.Found] = []
+    is_filtered = False
     while True:
         after = listed[-1].name if listed else ""
         page = await core.query(files.Walk(folder, after=after, deep=deep), files.FoundFiles)
         listed += page.items
+        is_filtered = is_filtered or page.is_filtered
         if not page.more:
-            return listed
+            return replace(page, items=listed, is_filtered=is_filtered)
 
 
 def _is_excluded(name: str, excludes: Excludes) -> bool:

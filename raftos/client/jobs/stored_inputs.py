@@ -16,7 +16,7 @@ import msgspec
 
 from raftos.client.core import Core
 from raftos.client.files.excludes import Excludes
-from raftos.client.jobs.stored_files import Match, files_at, files_matching, path_of
+from raftos.client.jobs.stored_files import FilteredFolders, Match, files_at, files_matching, path_of
 from raftos.client.tasks.arrays import check_array
 from raftos.client.tasks.template import compile_command
 from raftos.common.patterns import literal_folder
@@ -54,6 +54,8 @@ class FoundInputs(NamedTuple):
     """The inputs of single items."""
     matches: Mapping[str, Match] = {}
     """With `each_file`: the stored file of each item."""
+    filtered: FilteredFolders = FilteredFolders()
+    """With `each_file`: where the owner's grants may hide other matches."""
 
     def only(self, items: Sequence[str]) -> FoundInputs:
         return self._replace(items=items, own={item: self.own[item] for item in items if item in self.own})
@@ -122,7 +124,8 @@ async def find_inputs(
     if request.each_file is None:
         found = FoundInputs(items, *_distribute(named, items))
     else:
-        found = _by_item(await files_matching(core, request.each_file, excludes, among), named)
+        matches, filtered = await files_matching(core, request.each_file, excludes, among)
+        found = _by_item(matches, named)._replace(filtered=filtered)
         if found.items:
             check_array(None, found.items, arguments.get("together"))
             compile_command(request.template, found.items, quote="always")

@@ -53,5 +53,5 @@ def _is_lost(writer: ResultWriter | None, task: str) -> bool:
 
 async def _files_in(core: Core, folder: str) -> list[Found]:
     with suppress(NotFound):
-        return [found for found in await walk(core, folder, deep=True) if found.version]
+        return [found for found in (await walk(core, folder, deep=True)).items if found.version]
     return []

@@ -409,3 +409,24 @@ def test_expiry_of_records_with_many_outputs_takes_several_commands(play, monkey
             assert cursor == (checked,)
 
     play(scenario)
+
+
+def test_input_that_a_grant_hides_is_not_taken_for_a_deleted_one(play):
+    async def scenario(it):
+        ann = it.people.ann
+        access = it.client.access
+        await access.update_policy("personal", read=["files:/in"])
+        await it.put(**{"open/a": "1", "open/gone": "1", "closed/b": "1", "closed/c.old": "1", "d": "1"})
+        options = {"by": ann, "update": True, "each_file": "/in/**", "output_to": "/home/ann/out"}
+        await it.run(**options)
+        await it.files.rm("/in/open/gone")
+        await access.update_policy("personal", read=["files:/in/open"], remove=["files:/in"])
+        job = await it.submit(**options | {"each_file": "/in/**/?"})
+        assert job.plan.counts == {"current": 1, "no_input": 2, "hidden": 2}
+        assert "2 hidden by your grants" in job.plan.lines()[1]
+        pipeline = pipelines.Pipeline("/home/ann/out", "job.sh", "user:ann")
+        query = pipelines.ListRecords(pipeline)
+        records = (await ann._core.query(query, pipelines.ItemRecords)).items
+        assert [each.item for each in records if each.is_unlisted] == ["in/closed/c.old", "in/open/gone"]
+
+    play(scenario)
