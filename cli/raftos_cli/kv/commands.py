@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from raftos.common.textinput import read_bytes
+from raftos.errors import Denied
 from raftos_cli.common.base import (
     Duration,
     Group,
@@ -30,6 +31,9 @@ from raftos_cli.common.output import Column, echo
 from raftos_cli.common.words import FreeText
 from raftos_cli.kv.lock_keys import confirm_lock_deletion, confirm_lock_overwrite
 from raftos_cli.kv.values import entry_value, preview
+
+if TYPE_CHECKING:
+    from raftos.client import Client
 
 kv = Group(
     "kv",
@@ -230,8 +234,21 @@ def ls(run: Invocation, prefix: str, keys_only: bool, limit: int | None, stale: 
             numbers = [Column("VERSION", number=True), Column("REVISION", number=True)]
             rows = ([item.key, item.version, item.revision, preview(item.value)] for item in items)
             print_rows([Column("KEY", wraps=True), *numbers, Column("VALUE")], rows)
+        if prefix and _is_filtered(client, prefix, stale=stale):
+            run.output.warn(f"your grants may hide other keys that start with {prefix!r}")
     if items.is_cut:
         run.output.warn(f"more keys are not shown; raise --limit above {limit}")
+
+
+def _is_filtered(client: Client, prefix: str, *, stale: bool) -> bool:
+    """Whether grants may hide keys of a prefix. `ann` stands for `ann/` if all of that is readable."""
+    try:
+        return all(
+            client.kv.page(each, limit=1, keys_only=True, stale=stale).is_filtered
+            for each in (prefix, prefix.removesuffix("/") + "/")
+        )
+    except Denied:
+        return True
 
 
 def _content(value: str | None, file: Any) -> bytes:

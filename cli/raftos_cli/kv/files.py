@@ -16,7 +16,7 @@ import click
 
 from raftos.common.durable import sync_paths, write_file
 from raftos.common.textinput import read_bytes
-from raftos.errors import Conflict, InvalidInput, TooLarge
+from raftos.errors import Conflict, Denied, InvalidInput, TooLarge
 from raftos_cli.common.base import Command, Invocation, Text, pass_invocation
 from raftos_cli.common.confirm import confirm_unusual, yes_option
 from raftos_cli.common.names import keys
@@ -141,7 +141,13 @@ def export(run: Invocation, folder: Path, prefix: str, form: str, overwrite: boo
     if form != "jsonl":
         _require_directory(folder)
     with run.client() as client:
-        items = client.kv.read_all(prefix).items
+        page = client.kv.read_all(prefix)
+    if prefix and page.is_filtered:  # Without a prefix, the user means the keys that are theirs to read.
+        raise Denied(
+            f"your grants may hide keys that start with {prefix!r}, so nothing was exported; give a prefix "
+            "within your grants, or omit --prefix to export all keys that you may read"
+        )
+    items = page.items
     if form == "jsonl":
         _export_jsonl(run, folder, b"".join(jsonl.encode(items, prefix)), overwrite=overwrite)
         run.output.say(f"{len(items)} exported.")

@@ -56,9 +56,11 @@ async def read_all(kv: KeySource, prefix: str, give_up_s: float | None) -> tuple
     """
     page = await kv.page(prefix)
     revision = page.revision
+    is_filtered = page.is_filtered
     items = {item.key: item for item in page.items}
     while page.cursor is not None:
         page = await kv.page(prefix, cursor=page.cursor)
+        is_filtered = is_filtered or page.is_filtered
         items.update({item.key: item for item in page.items})
     unknown = UnknownKeys()
     replayed = set()
@@ -76,7 +78,7 @@ async def read_all(kv: KeySource, prefix: str, give_up_s: float | None) -> tuple
             revision = following.position or revision
     finally:
         await following.aclose()
-    return KeyPage([items[key] for key in sorted(items)], None, revision), replayed
+    return KeyPage([items[key] for key in sorted(items)], None, revision, is_filtered=is_filtered), replayed
 
 
 def _apply(items: dict[str, Item], change: KeyChange) -> None:

@@ -33,9 +33,13 @@ class KeyChange(msgspec.Struct, frozen=True):
 
 
 class KeyPage(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A page of keys, the `cursor` of the next page, and the revision at which it was read."""
+    """A page of keys, the `cursor` of the next page, and the revision at which it was read.
+
+    `is_filtered` says that the caller's grants cover only a part of the prefix, so they may hide keys.
+    """
 
     items: list[Item]
     cursor: str | None
     revision: int
     folders: list[str] = []
+    is_filtered: bool = False

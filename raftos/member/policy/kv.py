@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import sqlite3
 
+from msgspec.structs import replace
+
 from raftos.rpc.base import Identity
 from raftos.state.domains import kv
 from raftos.state.domains.access.grants import MissingGrant
@@ -27,7 +29,8 @@ def list_keys(db: sqlite3.Connection, who: Identity, query: kv.List) -> kv.Page:
     prefixes = who.grants.prefixes("read", "kv", query.prefix)
     if not prefixes:
         raise MissingGrant("read", "kv", query.prefix)
-    return queries.list_keys(db, query, prefixes)
+    page = queries.list_keys(db, query, prefixes)
+    return page if who.grants.allows("read", "kv", query.prefix) else replace(page, is_filtered=True)
 
 
 def deleted_prefix(command: kv.DeletePrefix) -> str:

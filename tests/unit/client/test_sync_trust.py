@@ -103,7 +103,7 @@ def test_narrowed_grant_deletes_nothing(synced, options):
         await fs.rm("/d/sub/c")
         async with client_of(api, token) as narrowed:
             for _ in range(2):
-                assert names_of(await narrowed.files.sync("local", "/d", **options)) == ["/d/a", "/d/b"]
+                assert names_of(await narrowed.files.sync("local", "/d", **options)) == ["/d", "/d/a", "/d/b"]
         assert read("local") == {"a": "a", "b": "b", "sub/new": "new"}
         await fs.rm("/d/a")
         assert (await fs.sync("local", "/d", **options)).deleted == 1
@@ -119,7 +119,7 @@ def test_download_reports_the_files_that_a_narrowed_grant_leaves_outdated(synced
         write({"local/own": "own"})
         async with client_of(api, token) as narrowed:
             for _ in range(2):
-                assert names_of(await narrowed.files.sync("local", "/d", down=True)) == ["/d/a", "/d/b"]
+                assert names_of(await narrowed.files.sync("local", "/d", down=True)) == ["/d", "/d/a", "/d/b"]
 
     synced(scenario)
 

@@ -391,7 +391,7 @@ class Sync:
         vanished: list[str] = []
         for work in plan.works:
             source_path = self._copy_for(work).source_path
-            skipped += [Skipped(source_path(name), why) for name, why in work.source.skipped.items()]
+            skipped += [Skipped(source_path(name), why) for name, why in work.source.omissions().items()]
             vanished += map(source_path, sorted(work.source.vanished & work.target.nodes.keys()))
         if options.delete and options.direction == "up":
             skipped += [

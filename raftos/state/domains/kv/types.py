@@ -534,6 +534,9 @@ class Page(msgspec.Struct, frozen=True):
     cursor: str | None
     revision: int = 0
     folders: list[str] | msgspec.UnsetType = msgspec.UNSET
+    is_filtered: Annotated[
+        bool | msgspec.UnsetType, described("True if the caller's grants may hide some keys of the prefix.")
+    ] = msgspec.UNSET
 
 
 # Events that watchers receive when a key or lock changes
