@@ -477,39 +477,3 @@ def test_chat_follower_reports_a_restore(tmp_path, target, posts):
                         other.chat.send("room", "new")
                 with pytest.raises(InvalidInput, match="restore"):
                     next(stream)
-
-
-def wait_audited(client, action, subject):
-    def is_audited():
-        return any(each.action == action and each.subject == subject for each in client.access.audit())
-
-    wait_until("the removal is audited", is_audited)
-
-
-def test_restore_files_gives_a_namesake_no_files_of_the_removed_owner(tmp_path, target):
-    with running_cluster(tmp_path / "cluster", 1) as cluster:
-        cluster.start()
-        with cluster.client() as client:
-            client.access.put_user("ann", "user")
-            client.access.remove_user("ann")  # The backup already has the second ann.
-            wait_audited(client, "access.remove_user", "ann")
-            client.access.put_user("ann", "user")
-            client.access.put_user("bob", "user")
-            client.teams.create("lab")
-            paths = ["/home/ann/a", "/home/bob/a", "/lab/a", "/labels/a"]
-            client.files.put_many((path, b"private") for path in paths)
-            client.backup.create(target)
-            for folder in ("/home", "/lab", "/labels"):
-                client.files.rm(folder, recursive=True)
-                client.files.purge(folder)
-            client.access.remove_user("bob")
-            client.teams.delete("lab")
-            wait_audited(client, "access.remove_team", "lab")
-            client.access.put_user("bob", "user")
-            client.teams.create("lab", adopt=True)
-
-            result = client.backup.restore_files(target, "/", overwrite=True)
-            assert result.created == ["/home/ann/a", "/labels/a"]
-            assert sorted(result.skipped) == ["/home/bob", "/lab"]
-            assert list(client.backup.restore_files(target, "/home/bob/a").skipped) == ["/home/bob"]
-            assert client.backup.restore_files(target, "/home/bob", to="/former").created == ["/former/a"]

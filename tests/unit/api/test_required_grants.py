@@ -36,7 +36,15 @@ from raftos.state.domains import (
     usage,
     volumes,
 )
-from raftos.state.domains.access import USER_ROLES, CreateTeam, ListTeams, Origin, PutUser
+from raftos.state.domains.access import (
+    USER_ROLES,
+    CreateTeam,
+    ListReusedFolders,
+    ListTeams,
+    Origin,
+    PutUser,
+    RemoveUser,
+)
 from raftos.state.domains.access.grants import KINDS, Grants, compile_grants
 from raftos.state.domains.tasks import Spec, Submit
 from raftos.state.domains.tasks import pipeline_types as pipelines
@@ -97,6 +105,7 @@ def db(tmp_path_factory):
             put(feeder, f"/top/{name}/file", name)
         feeder.ok(ledger.PlaceHold(A_TO_B, origin=Origin("user:ann")))
         feeder.ok(CreateTeam("lab", ("bob",)))
+        feeder.do(PutUser("cid", "user"), RemoveUser("cid"), PutUser("cid", "user"))
         feeder.ok(files.Begin(UPLOAD, "/a"))
         claim(feeder, CLAIMED, "c")
         feeder.do(*(etcd.Grant(lease, 60) for lease in (1, 2, 3)))
@@ -349,6 +358,12 @@ def test_teams_are_listed_only_for_their_members(db):
     assert send(db, user("kv:"), ListTeams()).items == []
 
 
+def test_reused_folders_are_listed_only_for_their_readers(db):
+    assert send(db, user("files:/home/ci"), ListReusedFolders()).items == []
+    for grant in ("files:/home", "files:/home/cid", "files:/home/cid/part"):
+        assert [each.path for each in send(db, user(grant), ListReusedFolders()).items] == ["/home/cid"]
+
+
 def test_every_request_with_a_rule_has_a_case(db, monkeypatch):
     sent.clear()
     for row in ONE_RESOURCE:
@@ -363,6 +378,7 @@ def test_every_request_with_a_rule_has_a_case(db, monkeypatch):
     test_lost_instances_are_those_of_readable_services(db, monkeypatch)
     test_contents_and_purges_need_their_path(db)
     test_teams_are_listed_only_for_their_members(db)
+    test_reused_folders_are_listed_only_for_their_readers(db)
     assert {name for name, request in table.REQUESTS.items() if any(request.rule)} - sent == set()
 
 

@@ -361,3 +361,68 @@ def test_mode_and_rules_that_do_not_return_are_named(client, target, tmp_path, c
 def test_file_restored_to_a_path_with_a_trailing_slash_gives_a_warning(client, target, backed_up, caplog):
     assert client.backup.restore_files(target, "/d/a", to="/new/").created == ["/new"]
     assert "append the file's name" in caplog.text
+
+
+def test_namesake_gets_no_files_of_the_removed_owner(client, target):
+    client.access.put_user("ann", "user")
+    client.access.remove_user("ann")  # The backup already has the second ann.
+    client.access.put_user("ann", "user")
+    client.access.put_user("bob", "user")
+    client.access.put_user("cid", "user")
+    client.teams.create("lab")
+    paths = ["/.jobs/bob/a", "/home/ann/a", "/home/bob/a", "/home/cid/a", "/lab/a", "/labels/a"]
+    client.files.put_many((path, b"private") for path in paths)
+    client.backup.create(target)
+    for folder in ("/.jobs", "/home", "/lab", "/labels"):
+        lose(client, folder)
+    client.access.remove_user("bob")
+    client.access.remove_user("cid")
+    client.teams.delete("lab")
+    client.access.put_user("bob", "user")
+    client.teams.create("lab", adopt=True)
+
+    result = client.backup.restore_files(target, "/", overwrite=True)
+    assert result.created == ["/home/ann/a", "/home/cid/a", "/labels/a"]
+    assert sorted(result.skipped) == ["/.jobs/bob", "/home/bob", "/lab"]
+    assert list(client.backup.restore_files(target, "/home/bob/a").skipped) == ["/home/bob"]
+    assert client.backup.restore_files(target, "/home/bob", to="/former").created == ["/former/a"]
+
+
+@pytest.fixture
+def first_ann(client):
+    client.access.put_user("ann", "user")
+    client.files.put("/home/ann/a", b"private")
+
+
+@pytest.mark.parametrize("role", ["operator", "user"])
+def test_namesake_is_recognized_without_an_admin(client, file_cluster, target, first_ann, role):
+    client.backup.create(target)
+    lose(client, "/home/ann")
+    client.access.remove_user("ann")
+    client.access.put_user("ann", "user")
+    token = client.access.create_token(role, policies=["unrestricted"]).token
+    with Client(file_cluster, token=token) as other:
+        assert list(other.backup.restore_files(target, "/home").skipped) == ["/home/ann"]
+
+
+@pytest.mark.parametrize("is_reused_in_backup", [False, True])
+def test_namesake_gets_no_files_that_were_left_before_the_backup(
+    client, target, first_ann, is_reused_in_backup
+):
+    client.access.remove_user("ann")
+    if is_reused_in_backup:
+        client.access.put_user("ann", "user")
+    client.backup.create(target)
+    client.access.purge_removed("ann")
+    client.access.put_user("ann", "user")
+    assert client.access.check("user:ann", "read", "files:/home/ann/a").allowed
+    assert list(client.backup.restore_files(target, "/home").skipped) == ["/home/ann"]
+
+
+def test_user_who_has_inherited_the_name_gets_its_files(client, target, first_ann):
+    client.backup.create(target)
+    lose(client, "/home/ann")
+    client.access.remove_user("ann")
+    client.access.put_user("ann", "user")
+    client.access.transfer_removed("ann", "ann")
+    assert client.backup.restore_files(target, "/home").created == ["/home/ann/a"]

@@ -83,11 +83,11 @@ def remember(db: sqlite3.Connection, name: str, policies: list[str]) -> None:
     earlier = removed(db, name)
     former = earlier.holder if earlier else 1
     numbered = ((number, f"{name}#{number}") for number in count(former + 1))
-    holder = next(number for number, taken in numbered if not (_is_user(db, taken) or removed(db, taken)))
+    holder = next(number for number, taken in numbered if not (is_user(db, taken) or removed(db, taken)))
     save(db, name, RemovedUser(holder, former, policies))
 
 
-def _is_user(db: sqlite3.Connection, name: str) -> bool:
+def is_user(db: sqlite3.Connection, name: str) -> bool:
     return db.execute("SELECT 1 FROM users WHERE name = ?", (name,)).fetchone() is not None
 
 

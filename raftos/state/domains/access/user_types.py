@@ -6,8 +6,8 @@ from typing import Annotated, ClassVar, Literal
 
 import msgspec
 
-from raftos.levels import DISABLED_USERS_SINCE, TEAMS_SINCE
-from raftos.state.command import Answers, Command, described
+from raftos.levels import DISABLED_USERS_SINCE, PRIVATE_SINCE, TEAMS_SINCE
+from raftos.state.command import Answers, Command, Query, described
 from raftos.state.domains.access.types import (
     MAX_ID_BYTES,
     MAX_NAME_BYTES,
@@ -118,6 +118,24 @@ class ReleaseName(Command, frozen=True, tag="access.release_name"):
         check_name("name", self.name, MAX_NAME_BYTES)
 
 
+class ListReusedFolders(Query, frozen=True, tag="access.reused_folders"):
+    """The folders of the users and teams whose name had an earlier holder, if the caller can read in them."""
+
+    min_level: ClassVar[int] = PRIVATE_SINCE
+
+
+class ReusedFolder(msgspec.Struct, frozen=True):
+    """A folder that a user or team gets through its name."""
+
+    path: str
+    name: str
+    holder: Annotated[int, described("Which holder of the name owns the files in it. The first is 1.")]
+
+
+class ReusedFolders(msgspec.Struct, frozen=True):
+    items: list[ReusedFolder]
+
+
 class SetSecretScope(Command, frozen=True, tag="access.set_secret_scope"):
     """Choose which of their owner's secrets JWTs and task credentials can use."""
 
@@ -137,5 +155,6 @@ USER_ANSWERS: Answers = {
     DisableUser: User,
     EnableUser: User,
     ReleaseName: User,
+    ListReusedFolders: ReusedFolders,
     SetSecretScope: ScopeOfSecrets,
 }
