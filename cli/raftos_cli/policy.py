@@ -184,7 +184,10 @@ def default(run: Invocation, name: str | None) -> None:
     """Show or set the default policy.
 
     It applies to the users and tokens that never had a policy attached, and starts as `personal`.
+    Once you set it, even to `personal`, it also applies to the clients of `etcd_open`.
     """
+    from raftos.state.domains.access import UNRESTRICTED
+
     with run.client() as client, revoking(run, client, applies=name is not None):
         current = (
             client.access.policies().default if name is None else client.access.set_default_policy(name).name
@@ -192,6 +195,11 @@ def default(run: Invocation, name: str | None) -> None:
     run.output.data({"name": current}, lambda: current if name is None else None)
     if name is not None:
         run.output.say(f"The default policy is now {name}.")
+    if name not in {None, UNRESTRICTED}:
+        run.output.say(
+            "If a member has `etcd_open`, its clients without a login now have only this policy's grants, "
+            "and none with {user}."
+        )
 
 
 @policy.command("ls", examples="raftos policy ls")

@@ -127,3 +127,8 @@ def test_detaching_the_last_policy_leaves_no_access(raftos, access, cluster):
         assert raftos("policy", "detach", "team", f"token:{token.id}").exit_code == 0
         with pytest.raises(Denied):
             bot.kv.put("b", "2")
+
+
+def test_new_default_says_that_it_restricts_open_etcd_clients(raftos, cluster):
+    assert "etcd_open" in raftos("policy", "default", "personal").stderr
+    assert "etcd_open" not in raftos("policy", "default", "unrestricted").stderr

@@ -34,16 +34,16 @@ class Limit(NamedTuple):
 
 
 def limits_of(db: sqlite3.Connection, principal: str, level: int) -> dict[str, Limit]:
-    """Return a principal's limits, by field of `PolicyLimits`: of each, the highest that its policies set."""
+    """Return a principal's limits, by field of `PolicyLimits`: of each, the highest that its policies set.
+
+    A limit that they do not set is that of `unrestricted`.
+    """
     if level < FAIR_SHARE_SINCE or principals.role_of(db, Origin(principal)) == "admin":
         return {}
     found = _highest(db, policies.effective(db, principal))
-    is_team = memberships.team_named_by(principal) is not None
-    if is_team:  # Otherwise a team's work would escape the limits that its members have.
+    if memberships.team_named_by(principal):  # Otherwise its work would escape its members' limits.
         found = _highest(db, [policies.default_name(db)]) | found
-    has_built_in_default = level >= PRIVATE_SINCE and not policies.has_chosen_default(db)
-    if has_built_in_default and (is_team or policies.has_default(db, principal)):
-        # The default's narrower access must not come with more resources than `unrestricted` allows.
+    if level >= PRIVATE_SINCE:  # Narrower access must not come with more resources, unless a policy says so.
         found = _highest(db, [UNRESTRICTED]) | found
     return found
 

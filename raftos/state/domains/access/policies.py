@@ -294,20 +294,11 @@ def effective(db: sqlite3.Connection, principal: str) -> list[str]:
     return [default_name(db)]
 
 
-def has_chosen_default(db: sqlite3.Connection) -> bool:
-    return bool(_attached(db, ANONYMOUS))
-
-
 def default_name(db: sqlite3.Connection) -> str:
     """Return the name of the policy that a new user gets."""
     if chosen := _attached(db, ANONYMOUS):
         return chosen[0]
     return PERSONAL if enabled_level(db) >= PRIVATE_SINCE else UNRESTRICTED
-
-
-def has_default(db: sqlite3.Connection, principal: str) -> bool:
-    """Whether no policy was ever attached to a principal."""
-    return _attached(db, principal) is None
 
 
 def _has_old_default(db: sqlite3.Connection, principal: str) -> bool:
