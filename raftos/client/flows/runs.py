@@ -356,7 +356,9 @@ class OwnedRuns:
                 continue
             attempts.update(accepted)
             folders.update(dict.fromkeys(accepted, step.name))
-        fetched = await download_outputs(self._files, self._tasks, attempts, Path(output_dir), folders)
+        fetched = await download_outputs(
+            self._core, self._files, self._tasks, attempts, Path(output_dir), subdirectories=folders
+        )
         if expired := [step.name for step in status.steps if step.state == "expired"]:
             raise NotFound(f"step {expired[0]} has expired, so its outputs were not fetched")
         return fetched

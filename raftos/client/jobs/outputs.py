@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 
 import msgspec
 
+from raftos.client.core import Core
 from raftos.client.files import AsyncFiles
+from raftos.client.files.batch_transfers import download_many
 from raftos.client.files.local_names import LocalNames
+from raftos.client.files.staging import Staging
+from raftos.client.jobs.replaced_files import ReplacedFiles
 from raftos.client.tasks import AsyncTasks
 from raftos.client.tasks.output import WINDOW, gather
 from raftos.common.textinput import warn
@@ -102,10 +107,12 @@ class Destinations:
 
 
 async def download_outputs(
+    core: Core,
     files: AsyncFiles,
     tasks: AsyncTasks,
     attempts: Mapping[str, str],
     directory: Path,
+    *,
     subdirectories: Mapping[str, str] | None = None,
 ) -> list[Path]:
     """Download the outputs of tasks into a directory, and return their paths.
@@ -136,25 +143,28 @@ async def download_outputs(
     ids = list(attempts)
     fetched = list[Path]()
     problems = destinations.problems
-    for at in range(0, len(ids), WINDOW):
-        pairs = []
-        executable = []
-        empty = []
-        for task, names, modes in await gather(map(list_outputs, ids[at : at + WINDOW])):
-            prefix = f"{subdirectories[task]}/" if subdirectories else ""
-            marked = set(modes["executable"])
-            empty += [prefix + name for name in modes["directories"]]
-            for name in names:
-                if target := destinations.choose(task, prefix + name):
-                    pairs.append((f"{attempts[task]}/output/{name}", target))
-                    executable += [target] if name in marked else []
-        problems += [each for each in await files.get_many(pairs) if isinstance(each, RaftosError)]
-        fetched += [target for _, target in pairs]
-        for target in filter(Path.is_file, executable):
-            mode = target.stat().st_mode
-            target.chmod(mode | (mode & 0o444) >> 2)
-        for name in empty:
-            destinations.make_directory(name)
+    with closing(ReplacedFiles(directory)) as replaced:
+        new_staging = partial(Staging, replaced.keep)
+        for at in range(0, len(ids), WINDOW):
+            pairs = []
+            executable = []
+            empty = []
+            for task, names, modes in await gather(map(list_outputs, ids[at : at + WINDOW])):
+                prefix = f"{subdirectories[task]}/" if subdirectories else ""
+                marked = set(modes["executable"])
+                empty += [prefix + name for name in modes["directories"]]
+                for name in names:
+                    if target := destinations.choose(task, prefix + name):
+                        pairs.append((f"{attempts[task]}/output/{name}", target))
+                        executable += [target] if name in marked else []
+            outcomes = await download_many(core, pairs, None, preserve=False, new_staging=new_staging)
+            problems += [each for each in outcomes if isinstance(each, RaftosError)]
+            fetched += [target for _, target in pairs]
+            for target in filter(Path.is_file, executable):
+                mode = target.stat().st_mode
+                target.chmod(mode | (mode & 0o444) >> 2)
+            for name in empty:
+                destinations.make_directory(name)
     await _warn_of_marked(files, attempts, MOVED_MARKER, PATH_CHANGED)
     if problems:
         message = first_messages([problem.message for problem in problems], SHOWN_PROBLEMS)
