@@ -224,3 +224,26 @@ def test_sdk_transfers_nothing_if_work_could_not_run(admin, eve, policies):
 def test_unknown_or_missing_heir_changes_nothing(raftos, eve, options, exit_code):
     assert raftos("user", "rm", "eve", *options).exit_code == exit_code
     assert eve.access.whoami().name == "eve"
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_transfer_of_private_data_to_a_team_needs_confirmation(raftos, admin, is_removed):
+    admin.teams.create("lab")
+    admin.access.put_user("ann", "user")
+    admin.secrets.set("ann/key", "private")
+    if is_removed:
+        admin.access.remove_user("ann")
+    rejected = raftos("user", "rm", "ann", "--transfer-to", "lab")
+    assert rejected.exit_code == 2
+    assert "secret:ann/" in rejected.stderr
+    assert "readers" in rejected.stderr
+    assert ("ann" in [each.name for each in admin.access.users()]) != is_removed
+    assert not admin.access.check("team:lab", "read", "secret:ann/key").allowed
+    assert raftos("user", "rm", "ann", "--transfer-to", "lab", "--yes").exit_code == 0
+    assert admin.access.check("team:lab", "read", "secret:ann/key").allowed
+
+
+def test_transfer_to_a_team_without_data_needs_no_confirmation(raftos, admin):
+    admin.teams.create("lab")
+    admin.access.put_user("ann", "user")
+    assert raftos("user", "rm", "ann", "--transfer-to", "lab").exit_code == 0
