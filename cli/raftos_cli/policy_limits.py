@@ -64,7 +64,7 @@ def limit(
     """Show the limits of the policy NAME, or change the given ones.
 
     They apply to each of its users and tokens separately, and not to admins. If several policies of a
-    principal set a limit, the highest applies. If none does, that of `unrestricted` applies.
+    principal set a limit, the highest applies. Where `personal` sets none, that of `unrestricted` applies.
     """
     from raftos.state.domains.access import PolicyLimits
 

@@ -310,21 +310,23 @@ def test_team_has_its_own_limits_or_else_the_defaults(lab):
     lab(scenario)
 
 
-@pytest.mark.parametrize("policy", ["personal", "narrow"])
+@pytest.mark.parametrize(("policy", "inherited"), [("personal", {"cpu": 1_000}), ("own", {})])
 @pytest.mark.parametrize("is_default", [False, True])
-def test_narrower_policy_keeps_the_limits_of_unrestricted(lab, policy, is_default):
+def test_only_personal_keeps_the_limits_of_unrestricted(lab, policy, inherited, is_default):
     async def scenario(it):
+        def amounts(level):
+            found = it.api.member.read_now(lambda db: limits.limits_of(db, "user:bob", level))
+            return {name: limit.amount for name, limit in found.items()}
+
         await it.admin.access.set_limits("unrestricted", PolicyLimits(cpu=1_000, queued=5))
-        await it.admin.access.set_policy("narrow")
+        await it.admin.access.set_policy("own")
         await it.admin.access.set_limits(policy, PolicyLimits(queued=9))
         if is_default:
             await it.admin.access.set_default_policy(policy)
         else:
             await it.admin.access.attach_policy(policy, "user:bob")
-        found = it.api.member.read_now(lambda db: limits.limits_of(db, "user:bob", 14))
-        assert found == {"cpu": limits.Limit(1_000, "unrestricted"), "queued": limits.Limit(9, policy)}
-        replayed = it.api.member.read_now(lambda db: limits.limits_of(db, "user:bob", 13))
-        assert "cpu" not in replayed
+        assert amounts(14) == {"queued": 9} | inherited
+        assert amounts(13) == {"queued": 9}
 
     lab(scenario)
 

@@ -16,6 +16,7 @@ from raftos.state.domain import Context
 from raftos.state.domains.access import memberships, policies, principals
 from raftos.state.domains.access.limit_types import PolicyLimits
 from raftos.state.domains.access.policy_types import (
+    PERSONAL,
     UNRESTRICTED,
     AccessPolicies,
     ListPolicies,
@@ -36,14 +37,15 @@ class Limit(NamedTuple):
 def limits_of(db: sqlite3.Connection, principal: str, level: int) -> dict[str, Limit]:
     """Return a principal's limits, by field of `PolicyLimits`: of each, the highest that its policies set.
 
-    A limit that they do not set is that of `unrestricted`.
+    With `personal`, which replaces `unrestricted` as the default, the latter supplies the remaining limits.
     """
     if level < FAIR_SHARE_SINCE or principals.role_of(db, Origin(principal)) == "admin":
         return {}
-    found = _highest(db, policies.effective(db, principal))
-    if memberships.team_named_by(principal):  # Otherwise its work would escape its members' limits.
-        found = _highest(db, [policies.default_name(db)]) | found
-    if level >= PRIVATE_SINCE:  # Narrower access must not come with more resources, unless a policy says so.
+    own = policies.effective(db, principal)
+    # Without the default's limits, a team's work would escape those of its members.
+    inherited = [policies.default_name(db)] if memberships.team_named_by(principal) else []
+    found = _highest(db, inherited) | _highest(db, own)
+    if level >= PRIVATE_SINCE and PERSONAL in (*own, *inherited):
         found = _highest(db, [UNRESTRICTED]) | found
     return found
 
