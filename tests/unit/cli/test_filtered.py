@@ -34,6 +34,7 @@ def test_own_data_causes_no_warning(ann):
         "fs get -r /home/ann got",
         "fs get -r /app/open open",
         "fs sync --down /home/ann synced",
+        "fs cp -r /app/open /home/ann/open",
     ):
         ran = ann(line)
         assert ran.exit_code == 0, line
@@ -60,3 +61,10 @@ def test_copy_of_a_filtered_folder_has_the_visible_files_and_fails(ann, command)
     assert ran.exit_code == 1
     assert "your grants" in ran.stderr
     assert Path("out/open/a").exists()
+
+
+def test_stored_copy_of_a_filtered_folder_has_the_visible_files_and_fails(ann):
+    ran = ann("fs cp -r /app /home/ann/copy")
+    assert ran.exit_code == 1
+    assert "your grants" in ran.stderr
+    assert ann("fs cat /home/ann/copy/open/a").stdout == "1"
