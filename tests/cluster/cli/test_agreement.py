@@ -116,9 +116,9 @@ def test_since_takes_a_time(node, monkeypatch):
         node.cli("kv", "put", f"since/{text}", text)
         node.cli("chat", "send", "room", text)
 
-    def stop_at_new(_output, _value, text):
-        lines.append(text())
-        if "new" in lines[-1]:
+    def stop_at_new(_output, _values, texts):
+        lines.extend(texts())
+        if any("new" in line for line in lines):
             raise KeyboardInterrupt
 
     node.cli("chat", "create", "room")
@@ -135,7 +135,7 @@ def test_since_takes_a_time(node, monkeypatch):
         for command in (("kv", "watch", "since/", "--prefix"), ("chat", "follow", "room")):
             lines = []
             with monkeypatch.context() as patch:
-                patch.setattr("raftos_cli.common.output.Output.line", stop_at_new)
+                patch.setattr("raftos_cli.common.output.Output.lines", stop_at_new)
                 assert node.cli(*command, "--since", since).exit_code == 130, command
                 assert len(lines) == count, command
     assert node.cli("chat", "history", "room", "--since", "1", "-o", "name").stdout == "2\n"
