@@ -19,16 +19,19 @@ from raftos.agent.job_directories import root_name
 from raftos.client.contexts import Target
 from raftos.config import save, task_directories
 from raftos.dev.cluster import DevCluster, Member
-from tests.cluster.harness.team_hosts import SET_UP
 from tests.compat.releases import CURRENT
 from tests.waiting import wait_until
 
 SETTINGS = {"RAFTOS_ETCD_CLIENT_CERTIFICATES": "true"}
-SHARE = """
+SET_UP = """
+policy default personal
+secret scope named
 policy set lab --write chat:lab
-user put ann --role user --keep --policy personal --policy lab
+user put ann --role user --policy personal --policy lab
+user put bob --role user
 chat create lab
 """
+"""The last release, in which the cluster may start, has these commands too."""
 SPAWN = """
 import pathlib, sys
 from raftos.dev.cluster import DevCluster
@@ -93,8 +96,8 @@ class Site:
         self._run_dev(f"start --nodes {self.size} --tls --etcd --detach --data-dir {self.folder / 'nodes'}")
         for _ in range(2):
             self._add_agent()
-        for line in filter(None, (SET_UP + SHARE).splitlines()):
-            self.admin(line.removeprefix("raftos "), "a long password\n")
+        for line in filter(None, SET_UP.splitlines()):
+            self.admin(line, "a long password\n")
         self.run("ann", f"login {self.dev.endpoints[0]} --user ann", "y\na long password\n")
 
     def _run_dev(self, line):
