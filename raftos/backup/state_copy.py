@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import IO, NamedTuple
 
 from raftos.backup.results import DamagedBackup
+from raftos.backup.scratch import single_use_key
 from raftos.common.portable import IS_LINUX
 from raftos.common.progress import OnPhase, Phase, ignore_phase
 from raftos.common.sqlite_features import require_sqlite
@@ -42,10 +43,11 @@ def open_state_copy(snapshot: IO[bytes], on_phase: OnPhase = ignore_phase) -> It
     with ExitStack() as stack:
         directory = tempfile.TemporaryDirectory(prefix="raftos-backup-")
         path = Path(stack.enter_context(directory), "state")
-        file = stack.enter_context(path.open("w+b"))
-        db = stack.enter_context(closing(sqlite3.connect(path, isolation_level=None)))
-        if IS_LINUX:
-            directory.cleanup()
+        with single_use_key(path.parent):
+            file = stack.enter_context(path.open("w+b"))
+            db = stack.enter_context(closing(sqlite3.connect(path, isolation_level=None)))
+            if IS_LINUX:
+                directory.cleanup()
         try:
             summary = _extract(snapshot, file, on_phase)
             on_phase(Phase("checking the state"))

@@ -7,11 +7,14 @@ import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 
 import msgspec
 import pytest
 
 from raftos.agent.job_directories import JobDirectories, RootSettings
+from raftos.backup.scratch import scratch_file
+from raftos.backup.state_copy import open_state_copy
 from raftos.config import save, task_directories
 from raftos.config.env import apply_overrides
 from raftos.encryption import fscrypt, tree
@@ -278,3 +281,22 @@ def test_copy_keeps_owners_and_links_and_damage_is_detected(tmp_path):
     (target / "file").write_text("wrong")
     with pytest.raises(OSError, match="differs"):
         tree.verify(source, target)
+
+
+def test_temporary_copies_of_the_state_leave_no_plaintext(image, tmp_path, monkeypatch):
+    snapshot = tmp_path / "snapshot"
+    init()
+    with started(image.folder / "home" / "member"):
+        wait_ready()
+        cli("kv", "put", "key", MARKERS["value"])
+        cli("snapshot", "save", snapshot)
+    with Image(tmp_path / "tmp") as temporary:
+        monkeypatch.setattr(tempfile, "tempdir", str(temporary.folder))
+        with scratch_file() as scratch, snapshot.open("rb") as saved, open_state_copy(saved) as state:
+            scratch.write(MARKERS["small"].encode())
+            scratch.flush()
+            os.fsync(scratch.fileno())
+            os.fsync(state.file.fileno())
+            assert state.db.execute("SELECT key FROM kv").fetchall() == [("key",)]
+            assert [each.name for each in temporary.folder.iterdir()] == ["lost+found"]
+        assert temporary.find(MARKERS) == set()
