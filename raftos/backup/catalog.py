@@ -25,8 +25,8 @@ from raftos.errors import InvalidInput, NotFound
 from raftos.levels import BACKUP_VIEWS_SINCE, FIRST_LEVEL, FORMAT, LEVEL, MIN_LEVEL, SECRETS_SINCE, unreadable
 from raftos.state.command import MAX_ROWS
 from raftos.state.domains import chat, files, kv
-from raftos.state.domains.access import ReusedFolder
-from raftos.state.domains.access.reused_folders import holder_of
+from raftos.state.domains.access import NamedFolder
+from raftos.state.domains.access.named_folders import holder_of
 from raftos.state.domains.chat.queries import history
 from raftos.state.domains.files import Found, Opened, queries, tree, walk
 from raftos.state.domains.files.buckets import all_rules
@@ -140,9 +140,9 @@ class Catalog:
         """Return the S3 rules of each bucket that has any, by its path."""
         return all_rules(self._db)
 
-    def reassigned(self, current: Iterable[ReusedFolder]) -> set[str]:
-        """Return those of a cluster's folders that had the files of another holder of their name."""
-        return {each.path for each in current if holder_of(self._db, each.name, each.path) != each.holder}
+    def holders(self, folders: Iterable[NamedFolder]) -> dict[str, int]:
+        """Return which holder of its name had files in each of a cluster's folders, or NO_HOLDER."""
+        return {each.path: holder_of(self._db, each.name, each.path) for each in folders}
 
     def folder_attributes(self, path: str) -> files.Attributes:
         return walk.walk(self._db, files.Walk(path, limit=1, deep=False)).attributes or files.Attributes()

@@ -56,7 +56,7 @@ DOMAIN_FILES = (
     "disks", "removal", "user_types", "rotation_types", "team_types", "memberships",
     "stages", "rows", "principals", "records", "tree", "bucket_retention", "names", "policies", "limits",
     "creators", "sign_ins", "activity", "rotation", "former_tokens", "users",
-    "tokens", "teams", "reused_folders", "team_tokens", "team_work",
+    "tokens", "teams", "named_folders", "team_tokens", "team_work",
     "chunk_sizes", "contents", "checksums", "history", "charges", "subfolders", "gaps", "moves",
     "move_queries", "past", "retention", "trash_copy", "empty_folders", "seals", "edited_mentions",
     "unreachable", "purge_queue", "purge", "metering", "admission", "occupants", "restore_queries",

@@ -94,7 +94,7 @@ CASES = [
     *map(filtered, ["cluster.seed", "members.list", "members.removed", "agents.list"]),
     filtered("login.grants"),
     filtered("access.teams"),
-    filtered("access.reused_folders"),
+    filtered("access.named_folders"),
     absent("access.add_member", team="none", user="x"),
     absent("access.remove_member", team="none", user="x"),
     absent("access.create_team_token", team="none", id="x", hash="0" * 64, name="x"),

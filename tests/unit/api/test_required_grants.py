@@ -39,11 +39,10 @@ from raftos.state.domains import (
 from raftos.state.domains.access import (
     USER_ROLES,
     CreateTeam,
-    ListReusedFolders,
+    ListNamedFolders,
     ListTeams,
     Origin,
     PutUser,
-    RemoveUser,
 )
 from raftos.state.domains.access.grants import KINDS, Grants, compile_grants
 from raftos.state.domains.tasks import Spec, Submit
@@ -105,7 +104,7 @@ def db(tmp_path_factory):
             put(feeder, f"/top/{name}/file", name)
         feeder.ok(ledger.PlaceHold(A_TO_B, origin=Origin("user:ann")))
         feeder.ok(CreateTeam("lab", ("bob",)))
-        feeder.do(PutUser("cid", "user"), RemoveUser("cid"), PutUser("cid", "user"))
+        feeder.ok(PutUser("cid", "user"))
         feeder.ok(files.Begin(UPLOAD, "/a"))
         claim(feeder, CLAIMED, "c")
         feeder.do(*(etcd.Grant(lease, 60) for lease in (1, 2, 3)))
@@ -358,10 +357,13 @@ def test_teams_are_listed_only_for_their_members(db):
     assert send(db, user("kv:"), ListTeams()).items == []
 
 
-def test_reused_folders_are_listed_only_for_their_readers(db):
-    assert send(db, user("files:/home/ci"), ListReusedFolders()).items == []
-    for grant in ("files:/home", "files:/home/cid", "files:/home/cid/part"):
-        assert [each.path for each in send(db, user(grant), ListReusedFolders()).items] == ["/home/cid"]
+def test_named_folders_are_listed_only_for_their_readers(db):
+    assert send(db, user("files:/home/ci"), ListNamedFolders()).items == []
+    for grant in ("files:/home/cid", "files:/home/cid/part"):
+        assert [each.path for each in send(db, user(grant), ListNamedFolders()).items] == ["/home/cid"]
+    homes = {each.path for each in send(db, user("files:/home"), ListNamedFolders()).items}
+    assert {"/home/bob", "/home/cid"} <= homes
+    assert "/lab" not in homes
 
 
 def test_every_request_with_a_rule_has_a_case(db, monkeypatch):
@@ -378,7 +380,7 @@ def test_every_request_with_a_rule_has_a_case(db, monkeypatch):
     test_lost_instances_are_those_of_readable_services(db, monkeypatch)
     test_contents_and_purges_need_their_path(db)
     test_teams_are_listed_only_for_their_members(db)
-    test_reused_folders_are_listed_only_for_their_readers(db)
+    test_named_folders_are_listed_only_for_their_readers(db)
     assert {name for name, request in table.REQUESTS.items() if any(request.rule)} - sent == set()
 
 

@@ -7,9 +7,21 @@ import msgspec
 import pytest
 
 from raftos.backup.repository import Repository, open_target
+from raftos.backup.target import DirectoryTarget
 from raftos.client.backup.chunk_reader import ChunkReader
 
 FILES = {f"/d/{number}": random.Random(number).randbytes(20_000) for number in range(4)}
+OTHER = "0ther-cluster"
+
+
+def give_away(target):
+    """Make the target's backups those of another cluster, and return their ids."""
+    repository = Repository(DirectoryTarget(target), None)
+    for manifest in repository.manifests():
+        repository.target.delete(manifest.name)
+        backup = msgspec.structs.replace(manifest.backup, cluster_id=OTHER)
+        repository.write_manifest(msgspec.structs.replace(manifest, backup=backup))
+    return [each.backup.id for each in repository.manifests()]
 
 
 def place_of(target, content):

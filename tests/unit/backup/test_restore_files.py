@@ -15,6 +15,7 @@ from raftos.client.files.bundler import Chunk
 from raftos.client.files.salvage import Extent
 from raftos.errors import Denied, InvalidInput, NoQuorum, NotFound
 from raftos.state.domains.files import CHUNK_BYTES, BucketRules, LifecycleRule, SetRules
+from tests.unit.backup.stored_backups import give_away
 from tests.waiting import wait_until
 
 LARGE = os.urandom(CHUNK_BYTES + 1)
@@ -426,3 +427,34 @@ def test_user_who_has_inherited_the_name_gets_its_files(client, target, first_an
     client.access.put_user("ann", "user")
     client.access.transfer_removed("ann", "ann")
     assert client.backup.restore_files(target, "/home").created == ["/home/ann/a"]
+
+
+def test_namesake_in_another_cluster_gets_files_only_at_a_named_destination(client, target, first_ann):
+    client.teams.create("lab")
+    client.files.put_many([("/lab/a", b"private"), ("/docs/a", b"shared")])
+    client.backup.create(target)
+    give_away(target)
+    for folder in ("/home", "/lab", "/docs"):
+        lose(client, folder)
+
+    result = client.backup.restore_files(target, "/")
+    assert result.created == ["/docs/a"]
+    assert sorted(result.skipped) == ["/home/ann", "/lab"]
+    assert client.backup.restore_files(target, "/", to="/").created == ["/home/ann/a", "/lab/a"]
+
+
+def test_team_that_is_newer_than_the_backup_gets_files_only_at_a_named_destination(client, target):
+    client.files.put("/payroll/a", b"private")
+    client.backup.create(target)
+    lose(client, "/payroll")
+    client.teams.create("payroll")
+    assert list(client.backup.restore_files(target, "/").skipped) == ["/payroll"]
+    assert client.backup.restore_files(target, "/payroll", to="/payroll").created == ["/payroll/a"]
+
+
+def test_named_destination_does_not_give_files_to_a_known_namesake(client, target, first_ann):
+    client.backup.create(target)
+    lose(client, "/home/ann")
+    client.access.remove_user("ann")
+    client.access.put_user("ann", "user")
+    assert list(client.backup.restore_files(target, "/home", to="/home").skipped) == ["/home/ann"]

@@ -3,30 +3,18 @@
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from msgspec.structs import replace
 
 from raftos import Client
 from raftos.backup import sharing
-from raftos.backup.repository import Repository, open_for_backup
+from raftos.backup.repository import open_for_backup
 from raftos.backup.sharing import Writer
 from raftos.backup.target import DirectoryTarget
 from raftos.client import contexts
 from raftos.errors import Conflict, InvalidInput, NotFound
 from tests.ports import free_port
-from tests.unit.backup.stored_backups import FILES, forget
+from tests.unit.backup.stored_backups import FILES, OTHER, forget, give_away
 from tests.unit.cli.conftest import raftos as raftos
 from tests.waiting import wait_until
-
-OTHER = "0ther-cluster"
-
-
-def give_away(target):
-    """Make the target's backups those of another cluster, and return their ids."""
-    repository = Repository(DirectoryTarget(target), None)
-    for manifest in repository.manifests():
-        repository.target.delete(manifest.name)
-        repository.write_manifest(replace(manifest, backup=replace(manifest.backup, cluster_id=OTHER)))
-    return [each.backup.id for each in repository.manifests()]
 
 
 @pytest.fixture

@@ -118,13 +118,17 @@ class ReleaseName(Command, frozen=True, tag="access.release_name"):
         check_name("name", self.name, MAX_NAME_BYTES)
 
 
-class ListReusedFolders(Query, frozen=True, tag="access.reused_folders"):
-    """The folders of the users and teams whose name had an earlier holder, if the caller can read in them."""
+class ListNamedFolders(Query, frozen=True, tag="access.named_folders"):
+    """The folders that users and teams get through their names, if the caller can read in them."""
 
     min_level: ClassVar[int] = PRIVATE_SINCE
 
 
-class ReusedFolder(msgspec.Struct, frozen=True):
+NO_HOLDER = 0
+"""The holder's number for a name that no user or team has had."""
+
+
+class NamedFolder(msgspec.Struct, frozen=True):
     """A folder that a user or team gets through its name."""
 
     path: str
@@ -132,8 +136,8 @@ class ReusedFolder(msgspec.Struct, frozen=True):
     holder: Annotated[int, described("Which holder of the name owns the files in it. The first is 1.")]
 
 
-class ReusedFolders(msgspec.Struct, frozen=True):
-    items: list[ReusedFolder]
+class NamedFolders(msgspec.Struct, frozen=True):
+    items: list[NamedFolder]
 
 
 class SetSecretScope(Command, frozen=True, tag="access.set_secret_scope"):
@@ -155,6 +159,6 @@ USER_ANSWERS: Answers = {
     DisableUser: User,
     EnableUser: User,
     ReleaseName: User,
-    ListReusedFolders: ReusedFolders,
+    ListNamedFolders: NamedFolders,
     SetSecretScope: ScopeOfSecrets,
 }
