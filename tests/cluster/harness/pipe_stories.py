@@ -126,7 +126,8 @@ STORIES = {
         trigger fire daily => has '"daily"' task ls --kind trigger
         trigger pause daily => has '"state":"paused"' trigger show daily
         trigger resume daily => lacks '"state":"paused"' trigger show daily
-        trigger chown daily cluster => has '"principal":"cluster"' trigger show daily
+        raftos user put ann --role user <<< long-password
+        trigger chown daily ann => has '"principal":"user:ann"' trigger show daily
         trigger rm daily => ! raftos trigger show daily
         printf '[trigger.%s]\\ncron = "@yearly"\\ncommand = ["true"]\\n' a b c > all.toml
         apply -f all.toml => raftos trigger show c
