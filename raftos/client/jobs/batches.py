@@ -173,7 +173,7 @@ class _Run:
         digests = input_digests(found.items, draft.local_inputs, found, uses_position=draft.uses_position)
         selection = Selection(found, recipe, digests, self._batch)
         if self._pipeline and self._mode != "all":
-            selection = await self._compare(self._pipeline, selection)
+            selection = await self._compare(self._pipeline, selection, results)
         pattern = self._pattern
         if pattern and not (found.items or draft.may_be_empty or self._was_emptied(pattern)):
             raise no_match(pattern, _left_out(results) if results else "")
@@ -210,8 +210,8 @@ class _Run:
         variables = pipelines.variables_digest(self._draft.arguments.get("env") or {})
         return SharedRecipe(recipe.script, recipe.libraries, pipelines.digest_of(recipe.settings, variables))
 
-    async def _compare(self, pipeline: Pipeline, selection: Selection) -> Selection:
-        """Add the plan that follows from the pipeline's records."""
+    async def _compare(self, pipeline: Pipeline, selection: Selection, results: set[str]) -> Selection:
+        """Add the plan that follows from the pipeline's records. `results` are those among the matches."""
         items = selection.found.items
         is_whole = self._draft.changed_paths is None
         has_other_files = True
@@ -233,7 +233,8 @@ class _Run:
         self._hidden = self._hidden_items(selection.found)
         states |= dict.fromkeys(self._hidden, ItemState.HIDDEN)
         former = [item for item, record in self._records.items() if record.task and item not in states]
-        states |= dict.fromkeys(former, ItemState.NO_INPUT)
+        for item in former:
+            states[item] = ItemState.REPLACED_INPUT if item in results else ItemState.NO_INPUT
         lists_unrecorded = is_whole and has_other_files and self._mode == "update"
         unrecorded = await self._unrecorded(pipeline) if lists_unrecorded else []
         return selection._replace(plan=plan_of(states, unrecorded), kept=kept)

@@ -30,6 +30,7 @@ class ItemState(StrEnum):
     EDITED = "edited"
     EARLIER_SCRIPT = "earlier_script"
     FAILED = "failed"
+    REPLACED_INPUT = "replaced_input"
     NO_INPUT = "no_input"
     HIDDEN = "hidden"
 
@@ -49,6 +50,7 @@ _SKIPPED = {
     ItemState.EDITED: "edited by hand",
     ItemState.EARLIER_SCRIPT: "kept from an earlier script",
     ItemState.FAILED: "failed earlier",
+    ItemState.REPLACED_INPUT: "processed in place",
     ItemState.NO_INPUT: "no longer an input",
     ItemState.HIDDEN: "hidden by your grants",
 }

@@ -81,3 +81,21 @@ def test_update_is_rejected_if_all_tasks_would_read_its_folder(play):
         assert (await it.plan(exclude=["out"], **options)).due == []
 
     play(scenario)
+
+
+@pytest.mark.parametrize(
+    ("names", "state"),
+    [(["a"], "replaced_input"), (["a", "a.small"], "replaced_input"), (["a.small"], "current")],
+)
+def test_update_in_place_does_not_report_its_input_as_gone(play, names, state):
+    async def scenario(it):
+        await it.files.mkdir("/in")
+        await it.put(a="800")
+        await it.run(output_to="/in", update=True, outputs=writing(**dict.fromkeys(names, "400")))
+        for _ in range(2):
+            job = await it.submit(output_to="/in", update=True)
+            assert job.plan.counts == {state: 1}
+        await it.files.rm("/in/a")
+        assert (await it.plan(output_to="/in")).counts == {"no_input": 1}
+
+    play(scenario)
