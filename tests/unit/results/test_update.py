@@ -430,3 +430,15 @@ def test_input_that_a_grant_hides_is_not_taken_for_a_deleted_one(play):
         assert [each.item for each in records if each.is_unlisted] == ["in/closed/c.old", "in/open/gone"]
 
     play(scenario)
+
+
+def test_outputs_that_were_swapped_by_hand_are_stored_again(play):
+    async def scenario(it):
+        await it.put(a="1", b="2")
+        await it.run(update=True)
+        for source, target in (("a", "spare"), ("b", "a"), ("spare", "b")):
+            await it.files.mv(f"/out/{source}", f"/out/{target}")
+        a, b = await it.run(update=True)
+        assert await it.contents() == {"a": a.id, "b": b.id}
+
+    play(scenario)

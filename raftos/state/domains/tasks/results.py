@@ -223,7 +223,8 @@ class ItemStore:
                 )
             # The reason names the other item, which only its owner may see.
             is_own = made is None or made.run.owner_number == self._run.owner_number
-            if earlier and is_own and (earlier.clashes_with(writer, reused_jobs) or self._is_sibling(made)):
+            is_sibling = self._is_sibling(entry.to, made)
+            if earlier and is_own and (earlier.clashes_with(writer, reused_jobs) or is_sibling):
                 return Rejected("conflict", earlier.clash_text(writer, entry.to))
             planned[entry.to] = writer
         return None
@@ -237,13 +238,15 @@ class ItemStore:
             return False
         return self._claim is None or not made.origin.is_of(self._item, self._claim.recipe.digest)
 
-    def _is_sibling(self, made: Made | None) -> bool:
+    def _is_sibling(self, path: str, made: Made | None) -> bool:
         """Whether it is the result of another item that this run has skipped, and that is still an input."""
         if not (made and self._skips and self._is_same_pipeline(made.run)):
             return False
         item = made.origin.item
         record = self._record_of(item) if item != self._item else None
         if record is None or item is None or record.unlisted_ms or made.run.as_of > self._run.as_of:
+            return False
+        if self._name_of(path) not in record.outputs:  # That item's result is elsewhere, as after a move.
             return False
         if record.claim_of(self._run.as_of):  # It runs again, and may choose other names.
             return False
