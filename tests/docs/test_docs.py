@@ -126,6 +126,7 @@ def test_every_environment_variable_is_documented() -> None:
         "RAFTOS_TRANSFER_KEY",
         "RAFTOS_SECOND_TRANSFER_KEY",
         "RAFTOS_TRANSFER_WARNING",
+        "RAFTOS_TRIGGER_WAS_REJECTED",
     }
     page = (DOCS / "configuration.md").read_text(encoding="utf-8")
     sources = [*(ROOT / "raftos").rglob("*.py"), *(ROOT / "cli").rglob("*.py")]

@@ -204,7 +204,8 @@ class _Run:
         has_same_script = bool(draft.script_sha256) and writer.script_sha256 == draft.script_sha256
         if has_same_script and (writer.is_update or self._mode == "update"):
             return True
-        return (writer.name, writer.owner) == (pipeline.name, draft.owner.name)
+        has_same_owner = writer.owner == draft.owner.name or pipeline.principal in writer.heirs
+        return has_same_owner and writer.name == pipeline.name
 
     def _shared_recipe(self, recipe: Recipe) -> SharedRecipe:
         variables = pipelines.variables_digest(self._draft.arguments.get("env") or {})

@@ -8,17 +8,19 @@ import msgspec
 import pytest
 
 from raftos.client.flows.plans import PLAN_FILE, read_plan
-from raftos.errors import InvalidInput
+from raftos.errors import InvalidInput, LimitReached
 from raftos.scheduler.triggers.planner import TriggerPlanner
 from raftos.scheduler.triggers.watches import CHECK_ALL_MS
 from raftos.state import events
 from raftos.state.domains import tasks
-from raftos.state.domains.tasks.job_types import KNOWN_FAILURES_CODE
+from raftos.state.domains.access.limit_types import PolicyLimits
+from raftos.state.domains.tasks.job_types import KNOWN_FAILURES_CODE, LIMIT_REACHED_CODE
 from raftos.state.domains.tasks.queries import submission_of
 from raftos.state.domains.tasks.spec import agent_level
 from raftos.state.domains.triggers.steps import Checkpoint
+from tests.trees import write
 from tests.unit.api.harness import advancing
-from tests.unit.results.test_order import failing
+from tests.unit.results.test_order import failing, writing
 from tests.unit.results.worker import NODE, named_after_item
 
 pytestmark = pytest.mark.slow
@@ -56,6 +58,12 @@ class Leader:
     def spec_of(self, run):
         return self.worker.people.api.member.read_now(lambda db: submission_of(db, run)).spec
 
+    def owner_of(self, run):
+        """Return the client of a run's owner, which stands for its task credential."""
+        people = self.worker.people
+        owner = people.api.member.read_now(lambda db: submission_of(db, run)).owner
+        return getattr(people, owner, self.client)
+
     async def drive(self, run, outputs=named_after_item):
         """Run a trigger's task, and return the items that it has run."""
         spec = self.spec_of(run)
@@ -66,14 +74,21 @@ class Leader:
         folder, _, sha256 = spec.job.manifest.rpartition("/")
         plan = await read_plan(lambda each: self.client.files.cat(f"{folder}/{each}"), sha256)
         Path(PLAN_FILE).write_bytes(msgspec.json.encode(plan))  # noqa: ASYNC240
-        scheduled = await self.client.flows.submit_scheduled(run)
+        try:
+            scheduled = await self.owner_of(run).flows.submit_scheduled(run)
+        except LimitReached:
+            await self.end(number, LIMIT_REACHED_CODE)
+            return "rejected"
         array = scheduled.steps[0].task
         ended = await self.worker.finish(array, outputs) if array else []
         code = int(any(task.state == "failed" for task in ended))
         code = KNOWN_FAILURES_CODE if scheduled.plan.failed else code
+        await self.end(number, code)
+        return [task.item for task in ended]
+
+    async def end(self, number, code):
         await self.worker.own(tasks.Finish((tasks.Ending(NODE, number, 1, code),)))
         await self.tick(0)
-        return [task.item for task in ended]
 
     async def run_next(self, outputs=named_after_item):
         run = await self.tick()
@@ -260,7 +275,9 @@ def test_trigger_of_a_former_member_names_the_missing_grant(play, monkeypatch):
 async def give_to_ann(it, leader):
     """Make ann the trigger's owner, with the policy `inputs` as her only access to /in."""
     access = it.client.access
-    await access.update_policy("personal", write=["trigger:thumbs", "files:/out"])
+    await access.update_policy(
+        "personal", read=["files:/.jobs/admin"], write=["trigger:thumbs", "files:/out"]
+    )
     await access.set_policy("inputs", read=["files:/in"])
     for policy in ("personal", "inputs"):
         await access.attach_policy(policy, "user:ann")
@@ -309,3 +326,130 @@ def test_alarm_names_the_missing_grant_of_a_blocked_trigger(watch):
         assert "files:/out" in alarm["message"]
 
     watch(scenario)
+
+
+async def transfer(it, owner):
+    await it.client.access.attach_policy("unrestricted", f"user:{owner}")
+    await it.client.triggers.chown("thumbs", owner)
+
+
+def test_transferred_trigger_replaces_the_outputs_of_its_former_owners(watch):
+    async def scenario(it, leader):
+        await it.put(**{"b.png": "1"})
+        await leader.run_next(writing(one="old", two="old"))
+        await transfer(it, "ann")
+        await it.put(**{"a.png": "2"})
+        await leader.run_next(lambda task: {task.item[3:]: "ann"})
+        assert (await it.contents())["a.png"] == "ann"
+        await transfer(it, "bob")
+        await it.put(**{"b.png": "2"})
+        assert await leader.run_next(writing(one="bob")) == ["in/b.png"]
+        assert await it.contents() == {"a.png": "ann", "one": "bob"}
+
+    watch(scenario)
+
+
+def test_transfer_includes_the_results_of_an_unfinished_run(watch):
+    async def scenario(it, leader):
+        await it.put(**{"b.png": "1"})
+        unfinished = await leader.tick()
+        await transfer(it, "ann")
+        await leader.drive(unfinished, writing(b="old"))
+        await it.put(**{"b.png": "2"})
+        assert await leader.run_next(writing(b="new")) == ["in/b.png"]
+        assert (await it.contents())["b"] == "new"
+
+    watch(scenario)
+
+
+@pytest.mark.parametrize("case", ["other name", "later job", "other item"])
+def test_transferred_trigger_still_clashes_with_other_results(watch, case):
+    async def scenario(it, leader):
+        if case == "other name":
+            await it.run("1", name="other", outputs=writing(taken="theirs"))
+        elif case == "other item":
+            await it.put(**{"a.png": "2"})
+            await leader.run_next(writing(taken="theirs"))
+        await transfer(it, "ann")
+        await leader.run_next()
+        if case == "later job":
+            await it.run("1", name="thumbs", outputs=writing(taken="theirs"))
+        await it.put(**{"b.png": "1"})
+        await leader.run_next(writing(taken="ann"))
+        assert (await it.contents())["taken"] == "theirs"
+
+    watch(scenario)
+
+
+def test_transferred_trigger_takes_no_former_result_as_an_input(play, monkeypatch):
+    async def scenario(it):
+        leader = Leader(it, monkeypatch)
+        options = WATCH | {"output_to": "/in"}
+        await it.put(**{"a.png": "800"})
+        await it.client.triggers.add("thumbs", ["{}"], **options)
+        await leader.run_next()
+        await transfer(it, "ann")
+        write({"job.sh": "#!/bin/sh\ntrue\n"})
+        await it.client.triggers.apply("thumbs", ["{}"], **options)
+        assert await leader.run_next() == []
+
+    play(scenario)
+
+
+async def limit_queue(it, queued):
+    await it.client.access.set_limits("inputs", PolicyLimits(queued=queued))
+
+
+def test_run_that_a_limit_rejects_is_repeated_with_backoff(watch):
+    async def scenario(it, leader):
+        async def wait_for_run():
+            """Return the next run, and the seconds from the end of the previous one."""
+            leader.now_ms = it.people.api.machine.time_ms
+            for waited_s in range(5, 60, 5):
+                if run := await leader.tick(5000):
+                    return run, waited_s
+            return None, None
+
+        await give_to_ann(it, leader)
+        await limit_queue(it, 1)
+        await it.put(**{"b.png": "b", "c.png": "c"})
+        assert await leader.run_next() == "rejected"
+        run, first_s = await wait_for_run()
+        assert await leader.drive(run) == "rejected"
+        await leader.hand_over()
+        await limit_queue(it, 2)
+        run, second_s = await wait_for_run()
+        assert (await it.client.triggers.show("thumbs")).failing
+        assert 5 < first_s < second_s
+        assert await leader.drive(run) == ["in/b.png", "in/c.png"]
+        assert await wait_for_run() == (None, None)
+        assert not (await it.client.triggers.show("thumbs")).failing
+
+    watch(scenario)
+
+
+def test_rejections_in_a_row_post_one_notice(play, monkeypatch):
+    async def scenario(it):
+        async def count_notices():
+            await leader.tick()
+            leader.advance(1 / 1440)
+            await it.client.kv.put("tick", "")
+            await it.settle()
+            return len((await it.client.chat.page("ops")).items)
+
+        leader = Leader(it, monkeypatch)
+        await it.client.chat.create("ops")
+        await it.client.access.update_policy("personal", write=["chat:ops"])
+        await it.put(**{"a.png": "a"})
+        await it.client.triggers.add("thumbs", ["{}"], **WATCH, notify="ops")
+        await give_to_ann(it, leader)
+        await limit_queue(it, 1)
+        await it.put(**{"b.png": "b", "c.png": "c"})
+        for _ in range(2):
+            assert await leader.drive(await leader.tick(600_000)) == "rejected"
+            assert await count_notices() == 1
+        await limit_queue(it, 2)
+        await leader.drive(await leader.tick(600_000), failing)
+        assert await count_notices() == 2
+
+    play(scenario)

@@ -15,7 +15,7 @@ import msgspec
 from raftos.levels import RESULTS_SINCE
 from raftos.state.domains.tasks import cause_rows
 from raftos.state.domains.tasks.causes import TIME_LIMIT_CODE, Cause, stored_cause
-from raftos.state.domains.tasks.job_types import KNOWN_FAILURES_CODE
+from raftos.state.domains.tasks.job_types import KNOWN_FAILURES_CODE, LIMIT_REACHED_CODE, REJECTED_VARIABLE
 from raftos.state.domains.tasks.naming import identity_of
 from raftos.state.domains.tasks.parts import Part, current
 from raftos.state.domains.tasks.spec import FAILED, MAX_ARRAY, NUMBER_BITS
@@ -124,8 +124,12 @@ def _new_failure(db: sqlite3.Connection, part: Part) -> Failure | None:
 
 
 def _was_reported(part: Part, failure: Failure) -> bool:
-    """Whether a trigger's driver has failed only because of items that an earlier run has reported."""
-    return part.role == "trigger driver" and failure.exit_code == KNOWN_FAILURES_CODE
+    """Whether a trigger's driver has failed only because of items or a limit that an earlier run reported."""
+    if part.role != "trigger driver":
+        return False
+    if failure.exit_code == LIMIT_REACHED_CODE:
+        return REJECTED_VARIABLE in part.kept.spec.env
+    return failure.exit_code == KNOWN_FAILURES_CODE
 
 
 def _was_cancelled(db: sqlite3.Connection, part: Part) -> bool:

@@ -17,6 +17,10 @@ STEP_KEY = re.compile(r"flow/(?P<run>[0-9a-f]{16})[0-9a-f]{48}/(?P<step>[^/]+)/(
 
 KNOWN_FAILURES_CODE = 90
 """The exit code of a trigger's driver that has left out items, because their failure was reported before."""
+LIMIT_REACHED_CODE = 91
+"""The exit code of a trigger's driver whose work was rejected by a limit or a quota."""
+REJECTED_VARIABLE = "RAFTOS_TRIGGER_WAS_REJECTED"
+"""Set for a watching trigger's driver if the previous one has exited with that code, which was reported."""
 
 BatchMode = Literal["all", "reuse", "update"]
 

@@ -6,7 +6,7 @@ import json
 import sqlite3
 from collections.abc import Callable
 from contextlib import closing
-from functools import cache
+from functools import cache, partial
 from itertools import islice
 
 from raftos.errors import Conflict
@@ -23,7 +23,7 @@ from raftos.state.domains.files.walk import walk
 from raftos.state.domains.tasks import pipeline_rows as rows
 from raftos.state.domains.tasks.claims import project_clash, row_of
 from raftos.state.domains.tasks.output_types import writer_in
-from raftos.state.domains.tasks.pipeline_rows import ItemRecipe, Newest, PipelineRow, Record
+from raftos.state.domains.tasks.pipeline_rows import ItemRecipe, Newest, PipelineRow, Record, StoredPipeline
 from raftos.state.domains.tasks.pipeline_types import (
     Change,
     ComparedVariables,
@@ -182,7 +182,7 @@ def list_unrecorded(
     if folder is None:
         return Unrecorded([], None)
     pipeline = row_of(db, query.pipeline)
-    own = (principals.number_of(db, query.pipeline.principal), query.pipeline.name)
+    owner = principals.number_of(db, query.pipeline.principal)
     origins = OriginReader(db)
     page = walk(db, Walk(query.pipeline.path, after=query.after))
     record_of = cache(lambda item: pipeline and rows.load_record(db, pipeline.id, item))
@@ -197,7 +197,7 @@ def list_unrecorded(
         if made is None:
             is_unrecorded = writer_in(entry.headers) is not None
         else:
-            is_own = (made.run.owner_number, made.run.name) == own
+            is_own = rows.is_run_of(made.run, owner, query.pipeline.name, pipeline)
             is_unrecorded = not _is_accounted_for(is_gone, record_of, entry.name, made, is_own=is_own)
         if is_unrecorded:
             names.append(entry.name)
@@ -225,15 +225,28 @@ def _is_accounted_for(
 @in_one_transaction
 def find_writers(db: sqlite3.Connection, query: FindWriters) -> ResultWriters:
     folder = find(db, query.path).folder
+    if folder is None:
+        return ResultWriters([None] * len(query.names))
     origins = OriginReader(db)
-    found = [rows.newest(db, folder.number, name) if folder else None for name in query.names]
-    return ResultWriters([newest and _writer_of(origins, newest) for newest in found])
+    heirs_of = cache(partial(rows.heirs_of, db, folder.number))
+    found = [rows.newest(db, folder.number, name) for name in query.names]
+    return ResultWriters([newest and _writer_of(origins, heirs_of, newest) for newest in found])
 
 
-def _writer_of(origins: OriginReader, newest: Newest) -> ResultWriter:
+def _writer_of(
+    origins: OriginReader, heirs_of: Callable[[str], dict[str, StoredPipeline]], newest: Newest
+) -> ResultWriter:
     if made := origins.find(newest.file, newest.content):
         run = made.run
-        return ResultWriter(made.origin.task_name, run.name, run.owner, run.script_sha256, run.updates)
+        heirs = tuple(heir for heir, stored in heirs_of(run.name).items() if stored.has_inherited(run))
+        return ResultWriter(
+            task=made.origin.task_name,
+            name=run.name,
+            owner=run.owner,
+            script_sha256=run.script_sha256,
+            is_update=run.updates,
+            heirs=heirs,
+        )
     writer = writer_in(decode_headers(newest.headers))
     return ResultWriter(name_of(writer.task) if writer else "")
 

@@ -15,6 +15,7 @@ from raftos.levels import RESULTS_SINCE
 from raftos.state.command import encode_compact
 from raftos.state.domain import Context
 from raftos.state.domains.files.origin_types import input_of
+from raftos.state.domains.files.origins import StoredRun
 from raftos.state.domains.files.tree import ROOT, find
 from raftos.state.tally import ROW_BYTES, STATE_BYTES, enabled_level
 
@@ -24,6 +25,11 @@ _OUTPUTS_PER_ROW = 10
 """Decoding and encoding an output's entry takes a fraction of a statement's time."""
 
 _PIPELINE = "SELECT id, pipeline FROM pipelines WHERE folder = ? AND owner = ? AND name = ?"
+_NAMESAKES = """
+SELECT ifnull(principals.name, 'cluster'), pipeline FROM pipelines LEFT JOIN principals ON number = owner
+WHERE folder = ? AND pipelines.name = ? AND (number IS NOT NULL OR owner = 0) ORDER BY owner
+"""
+"""The cluster principal has the number 0, and no row."""
 _NEW_PIPELINE = """
 INSERT INTO pipelines (folder, owner, name, check_ms, checked_item, pipeline) VALUES (?, ?, ?, ?, NULL, ?)
 """
@@ -47,6 +53,12 @@ class StoredPipeline(msgspec.Struct, array_like=True):
     """The digest of the last run's code, by which a project is recognized after it was renamed."""
     skipped_as_of: int = 0
     """The latest run that has compared the records. It has not seen the claims that were made since."""
+    former_owners: dict[int, int] = {}
+    """The numbers of its trigger's former owners, each with the revision at which the pipeline left it."""
+
+    def has_inherited(self, run: StoredRun) -> bool:
+        """Whether a run with the pipeline's name is from a former owner, and began before the transfer."""
+        return run.owner_number is not None and run.as_of < self.former_owners.get(run.owner_number, 0)
 
 
 class ItemRecipe(msgspec.Struct, frozen=True, array_like=True):
@@ -145,6 +157,33 @@ def save_pipeline(db: sqlite3.Connection, pipeline: PipelineRow, context: Contex
     [(old_bytes,)] = db.execute("SELECT length(pipeline) FROM pipelines WHERE id = ?", (pipeline.id,))
     db.execute("UPDATE pipelines SET pipeline = ? WHERE id = ?", (blob, pipeline.id))
     context.counts[STATE_BYTES] += len(blob) - old_bytes
+
+
+def transfer_pipeline(
+    db: sqlite3.Connection, path: str, name: str, *, former: int, heir: int, context: Context
+) -> None:
+    """Give a pipeline's results to another owner, and its records unless that owner has such a pipeline."""
+    source = find_pipeline(db, path, former, name)
+    if source is None or former == heir:
+        return
+    target = find_pipeline(db, path, heir, name) or source
+    inherited = [*target.stored.former_owners.items(), *source.stored.former_owners.items()]
+    # Sorted, so that each owner gets its latest revision.
+    target.stored.former_owners = dict(sorted([*inherited, (former, context.revision)]))
+    db.execute("UPDATE pipelines SET owner = ? WHERE id = ?", (heir, target.id))
+    save_pipeline(db, target, context)
+
+
+def is_run_of(run: StoredRun, owner: int | None, name: str, row: PipelineRow | None) -> bool:
+    """Whether a run belongs to the pipeline with this owner, name and row, also through a transfer."""
+    is_inherited = row is not None and row.stored.has_inherited(run)
+    return run.name == name and (run.owner_number == owner or is_inherited)
+
+
+def heirs_of(db: sqlite3.Connection, folder: int, name: str) -> dict[str, StoredPipeline]:
+    """Return the pipelines of this name that have former owners, by the principal that owns them now."""
+    found = {principal: _decode_pipeline(blob) for principal, blob in db.execute(_NAMESAKES, (folder, name))}
+    return {principal: stored for principal, stored in found.items() if stored.former_owners}
 
 
 def drop_pipeline(db: sqlite3.Connection, pipeline: int, context: Context) -> None:

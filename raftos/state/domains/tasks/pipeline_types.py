@@ -234,6 +234,9 @@ class ResultWriter(msgspec.Struct, frozen=True, omit_defaults=True):
     owner: str = ""
     script_sha256: str = ""
     is_update: bool = False
+    heirs: Annotated[
+        tuple[str, ...], described("The principals that have inherited the result with its trigger.")
+    ] = ()
 
 
 class ResultWriters(msgspec.Struct, frozen=True):

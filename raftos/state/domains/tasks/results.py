@@ -222,7 +222,11 @@ class ItemStore:
                     f"{shown(made.run.owner)}; use another folder or other names, or delete that file",
                 )
             # The reason names the other item, which only its owner may see.
-            is_own = made is None or made.run.owner_number == self._run.owner_number
+            is_own = (
+                made is None
+                or made.run.owner_number == self._run.owner_number
+                or self._is_same_pipeline(made.run)
+            )
             is_sibling = self._is_sibling(entry.to, made)
             if earlier and is_own and (earlier.clashes_with(writer, reused_jobs) or is_sibling):
                 return Rejected("conflict", earlier.clash_text(writer, entry.to))
@@ -230,7 +234,7 @@ class ItemStore:
         return None
 
     def _is_same_pipeline(self, run: StoredRun) -> bool:
-        return (run.owner_number, run.name) == (self._run.owner_number, self._run.name)
+        return rows.is_run_of(run, self._run.owner_number, self._run.name, self._pipeline)
 
     def _is_rival(self, made: Made) -> bool:
         """Whether it is another pipeline's result, and the two would keep replacing each other's."""

@@ -7,7 +7,7 @@ import sqlite3
 from msgspec.structs import replace
 
 from raftos.common.cron import time_text
-from raftos.levels import OUTCOMES_SINCE, REQUEUED_SCHEDULE_SINCE
+from raftos.levels import OUTCOMES_SINCE, REQUEUED_SCHEDULE_SINCE, RESULTS_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
 from raftos.state.domains.access import OriginField, principals, team_work
@@ -15,8 +15,10 @@ from raftos.state.domains.access.team_work import WorkOwner
 from raftos.state.domains.tasks import MAX_BULK, Submit, owners
 from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.tasks.apply import apply_submit
+from raftos.state.domains.tasks.job_types import REJECTED_VARIABLE
 from raftos.state.domains.tasks.lifecycle import cancel_submission, decode_kept
 from raftos.state.domains.tasks.outputs import check_destination
+from raftos.state.domains.tasks.pipeline_rows import transfer_pipeline
 from raftos.state.domains.tasks.references import reference_rejection
 from raftos.state.domains.triggers import records, runs
 from raftos.state.domains.triggers.records import Occurrence, Settings, TriggerRecord
@@ -197,6 +199,8 @@ def apply_chown(db: sqlite3.Connection, command: ChownTrigger, context: Context)
     owner = principals.new_owner(db, command.principal)
     if isinstance(owner, Rejected):
         return owner
+    if context.level >= RESULTS_SINCE and record.runs and record.former_owner is None:
+        record.former_owner = record.origin.number
     record.owner = owner[0]
     record.checked_ms = 0
     record.origin = principals.bind(db, owner[1], context)
@@ -247,15 +251,31 @@ def submit_run(db: sqlite3.Connection, record: TriggerRecord, due: Occurrence, c
     spec = records.spec_of(db, record.name)
     settings = record.settings
     spec = replace(spec, env=spec.env | {VARIABLE_PREFIX + name: value for name, value in values.items()})
+    if due.cause == WATCH_CAUSE and record.runs and runs.was_rejected(db, record.runs[0][0]):
+        spec = replace(spec, env=spec.env | {REJECTED_VARIABLE: "1"})
     submit = Submit(
         spec, settings.count, priority=settings.priority, owner=record.owner, origin=record.origin
     )
     result = apply_submit(db, submit, context, is_triggered=True)
     if isinstance(result, Ok):
+        _take_over_pipeline(db, record, spec.output_to, context)
         record.runs = ((context.revision, due.time_ms, due.cause), *record.runs)
         if context.level >= OUTCOMES_SINCE:
             runs.record_outcomes(db, record, context)
         else:
             record.runs = record.runs[:KEPT_RUNS]
         record.fired += 1
+        record.repeat_ms = 0
     return result
+
+
+def _take_over_pipeline(
+    db: sqlite3.Connection, record: TriggerRecord, folder: str | None, context: Context
+) -> None:
+    """Give the pipeline of a transferred trigger to its new owner."""
+    # The transfer itself is too early: a run of the former owner may still store results after it.
+    former = record.former_owner
+    heir = record.origin.number
+    record.former_owner = None
+    if folder and former is not None and heir is not None:
+        transfer_pipeline(db, folder, record.name, former=former, heir=heir, context=context)

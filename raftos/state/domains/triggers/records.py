@@ -88,6 +88,12 @@ class TriggerRecord(msgspec.Struct, omit_defaults=True):
     """With `watch`: when a check of all files was last queued. 0 makes the next one due."""
     checked_grants: str = ""
     """With `watch`: the digest of its owner's grants at that time. Other grants make the next one due."""
+    rejections: int = 0
+    """With `watch`: how many runs in a row have failed because a limit rejected their tasks."""
+    repeat_ms: int = 0
+    """The wall-clock time at which the last of those is repeated; 0 once another run is submitted."""
+    former_owner: int | None = None
+    """After a transfer: the number of the last run's owner, until the next run takes over its pipeline."""
 
     @property
     def queues_while_suspended(self) -> bool:

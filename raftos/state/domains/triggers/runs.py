@@ -7,7 +7,7 @@ import sqlite3
 from raftos.levels import FAILURE_NOTICES_SINCE, OLDER_RUNS_SINCE
 from raftos.state.domain import Context
 from raftos.state.domains.tasks import FAILED, MAX_ARRAY, NUMBER_BITS, RUNNING, parts, waits
-from raftos.state.domains.tasks.job_types import KNOWN_FAILURES_CODE
+from raftos.state.domains.tasks.job_types import KNOWN_FAILURES_CODE, LIMIT_REACHED_CODE
 from raftos.state.domains.triggers.records import Outcome, TriggerRecord
 from raftos.state.domains.triggers.types import KEPT_RUNS
 from raftos.state.tally import enabled_level
@@ -15,6 +15,10 @@ from raftos.state.tally import enabled_level
 MAX_REASON_CHARACTERS = 200
 MAX_OLDER_RUNS = 500
 """The unfinished runs that are tracked beyond the KEPT_RUNS newest."""
+FIRST_REPEAT_MS = 10_000
+"""The backoff after a limit has rejected a watching trigger's tasks. It doubles with each rejection."""
+MAX_REPEAT_MS = 300_000
+"""Each repeat lists all inputs, and a limit may stay too low for days."""
 EXPIRED = Outcome("expired")
 
 _SUBMISSION = "SELECT ended_ms, failed, cancelled, ifnull(explained, '') FROM submissions WHERE id = ?"
@@ -51,6 +55,12 @@ def has_just_succeeded(db: sqlite3.Connection, record: TriggerRecord) -> bool:
     return bool(record.runs) and state_of(db, record, record.runs[0][0]).state == "succeeded"
 
 
+def was_rejected(db: sqlite3.Connection, run: int) -> bool:
+    """Whether a watching trigger's run has failed because a limit rejected its tasks."""
+    code, _ = db.execute(_FAILURE, (run,)).fetchone() or (None, "")
+    return code == LIMIT_REACHED_CODE
+
+
 def never_started(db: sqlite3.Connection, record: TriggerRecord, run: int) -> bool:
     """Return whether a run is pending, and none of its tasks has ever started."""
     return state_of(db, record, run).state == "pending" and not db.execute(_ATTEMPTED, (run,)).fetchone()
@@ -76,6 +86,16 @@ def unrecorded(db: sqlite3.Connection, record: TriggerRecord) -> dict[int, Outco
     return {run: each for run, each in found.items() if each != record.outcomes.get(run)}
 
 
+def _schedule_repeat(db: sqlite3.Connection, record: TriggerRecord, run: int, ended_ms: int) -> None:
+    """Repeat an ended run if a limit has rejected its tasks. No event announces that they would fit."""
+    if not was_rejected(db, run):
+        record.rejections = 0
+        record.repeat_ms = 0
+        return
+    record.repeat_ms = ended_ms + min(FIRST_REPEAT_MS << record.rejections, MAX_REPEAT_MS)
+    record.rejections += 1
+
+
 def record_outcomes(db: sqlite3.Connection, record: TriggerRecord, context: Context) -> None:
     """Store new outcomes in the record, and drop its oldest runs.
 
@@ -89,6 +109,8 @@ def record_outcomes(db: sqlite3.Connection, record: TriggerRecord, context: Cont
             record.succeeded_ms = context.wall_of(outcome.ended_ms)
         elif outcome.state == "failed":
             record.failed = run
+        if record.settings.source.watch:
+            _schedule_repeat(db, record, run, context.wall_of(outcome.ended_ms))
     older = [run for run, _, _ in record.runs[KEPT_RUNS:] if run not in record.outcomes]
     if context.level >= OLDER_RUNS_SINCE:
         kept = {*older[-MAX_OLDER_RUNS:], record.failed}
