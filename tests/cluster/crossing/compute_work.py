@@ -5,7 +5,6 @@ import json
 
 from tests.cluster.crossing.work import FINISH_S, Work, exit_of
 from tests.cluster.harness.team import SYSTEM_PYTHON
-from tests.compat.releases import CURRENT
 
 SMALL = "--cpu 0.1"
 INCOMPLETE_OUTPUT = 125
@@ -82,10 +81,7 @@ class Training(Work):
         self.write("job.sh", f"set -e\npython3 train.py {self.folder}\necho trained\n")
         self.starts = self.write("starts", "")
         options = f"{SMALL} --memory 256MiB --name {self.name} --preemptible --priority 10"
-        if self.site.installation is CURRENT:
-            options += " --auto-checkpoint --checkpoint-interval 3s"
-        else:  # The current client's job would wait for an upgraded node.
-            options += " --env RAFTOS_CHECKPOINT_INTERVAL_S=3"
+        options += " --auto-checkpoint --checkpoint-interval 3s"
         line = f"run job.sh --input train.py --output-dir out {options}"
         self.command = self.spawn(line, program=self.site.installation.bin / "raftos")
         self.has_checkpoint = False
