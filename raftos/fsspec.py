@@ -34,7 +34,7 @@ from raftos.client.files import BlockingFiles, bulk_copy
 from raftos.client.files.excludes import Excludes
 from raftos.client.files.objects import FileProxy
 from raftos.client.files.own_state import without_home
-from raftos.client.files.trees import lineage
+from raftos.client.files.trees import FILTERED, lineage
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound, Unavailable
 from raftos.state.domains.files import MAX_TARGET_BYTES, Entry, Status, is_link
 
@@ -324,10 +324,37 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         """Download files, the small ones concurrently. After an error, later files may have been copied."""
         if self._is_serial(options):
             super().get(rpath, lpath, recursive, callback, maxdepth, **options)
+        else:
+            expansion = _Expansion()
+            super().get(rpath, lpath, recursive, expansion, maxdepth)
+            self._get_in_bulk(expansion.paths, callback)
+        if recursive:
+            self._require_whole(rpath, lpath, options)
+
+    def copy(
+        self,
+        path1: Any,
+        path2: Any,
+        recursive: bool = False,
+        maxdepth: int | None = None,
+        on_error: str | None = None,
+        **options: Any,
+    ) -> None:
+        super().copy(path1, path2, recursive, maxdepth, on_error, **options)
+        if recursive:
+            self._require_whole(path1, path2, options)
+
+    def _require_whole(self, source: Any, target: Any, options: dict[str, Any]) -> None:
+        """Raise PermissionError if grants may have hidden a part of a folder from a recursive copy."""
+        if isinstance(source, list) and isinstance(target, list):  # fsspec copies only these pairs.
             return
-        expansion = _Expansion()
-        super().get(rpath, lpath, recursive, expansion, maxdepth)
-        for local, remote, outcome in self._copy_in_bulk(expansion.paths, bulk_copy.get_all, callback):
+        with _os_errors(str(source)):
+            folder = bulk_copy.find_filtered(self.files, self.expand_path(source, **options))
+        if folder:
+            raise PermissionError(errno.EACCES, FILTERED, folder)
+
+    def _get_in_bulk(self, paths: list[tuple[Any, Any]], callback: Callback) -> None:
+        for local, remote, outcome in self._copy_in_bulk(paths, bulk_copy.get_all, callback):
             with callback.branched(remote, local) as child:
                 if outcome is None:
                     self.get_file(remote, local, callback=child)

@@ -20,7 +20,7 @@ from raftos.client.blocking import blocking
 from raftos.client.files import AsyncFiles, BlockingFiles
 from raftos.client.files.batch_transfers import READ_AT_ONCE
 from raftos.client.files.small_downloads import download_small, read_small, summing
-from raftos.client.files.trees import batches
+from raftos.client.files.trees import batches, is_filtered
 from raftos.client.files.upload import INLINE_BYTES
 from raftos.errors import NotFound, RaftosError, Unavailable
 from raftos.state.domains.files import CHUNK_BYTES, is_link
@@ -69,6 +69,22 @@ def get_all(files: BlockingFiles, pairs: Sequence[Pair]) -> Iterator[Outcome]:
 def read_all(files: BlockingFiles, paths: Sequence[str]) -> dict[str, bytes]:
     """Return the contents of those paths that are small, plain files. Raises Unavailable."""
     return blocking(_read)(files, paths)
+
+
+def find_filtered(files: BlockingFiles, paths: Sequence[str]) -> str | None:
+    """Return the first path that is a folder of which the caller may read only a part."""
+    return blocking(_find_filtered)(files, paths)
+
+
+async def _find_filtered(files: AsyncFiles, paths: Sequence[str]) -> str | None:
+    core = files._core  # noqa: SLF001
+    # Grants that filter a folder also filter those above it, so one request is usually enough.
+    if not paths or not await is_filtered(core, posixpath.commonpath(paths)):
+        return None
+    for path in paths:
+        if await is_filtered(core, path):
+            return path
+    return None
 
 
 async def _read(files: AsyncFiles, paths: Sequence[str]) -> dict[str, bytes]:

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from raftos import Client
+from raftos.fsspec import RaftosFileSystem
 
 
 @pytest.fixture
@@ -68,3 +69,31 @@ def test_stored_copy_of_a_filtered_folder_has_the_visible_files_and_fails(ann):
     assert ran.exit_code == 1
     assert "your grants" in ran.stderr
     assert ann("fs cat /home/ann/copy/open/a").stdout == "1"
+
+
+@pytest.fixture
+def fs(ann):
+    found = RaftosFileSystem(skip_instance_cache=True)
+    yield found
+    found.files._background.stop()
+
+
+@pytest.mark.parametrize("source", ["/app", "raftos:///app/", "/ap*", ["/home/ann/c", "/app"]])
+@pytest.mark.parametrize("options", [{}, {"block_size": 1 << 20}])
+def test_fsspec_download_of_a_filtered_folder_has_the_visible_files_and_fails(fs, source, options):
+    with pytest.raises(PermissionError, match="your grants"):
+        fs.get(source, "out/", recursive=True, **options)
+    assert list(Path("out").rglob("a"))
+
+
+def test_fsspec_copy_of_a_filtered_folder_has_the_visible_files_and_fails(fs):
+    with pytest.raises(PermissionError, match="your grants"):
+        fs.cp("/app", "/home/ann/copy", recursive=True)
+    assert fs.cat("/home/ann/copy/open/a") == b"1"
+
+
+@pytest.mark.parametrize("source", ["/app/open", "/app/*", "/app/open/a", ["/home/ann/c", "/app/open"]])
+def test_fsspec_copies_what_the_grants_cover(fs, source):
+    fs.get(source, "out/", recursive=True)
+    fs.copy(source, "/home/ann/copy/", recursive=True)
+    assert list(Path("out").rglob("a"))
