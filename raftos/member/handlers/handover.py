@@ -6,11 +6,13 @@ else, such as a shared secret, is an admin's decision, so work that needs it is 
 
 from __future__ import annotations
 
+import posixpath
 import shlex
 import sqlite3
 from collections.abc import Iterator, Sequence
 from itertools import count
 from typing import NamedTuple
+from urllib.parse import unquote
 
 from msgspec.structs import replace
 
@@ -19,6 +21,7 @@ from raftos.launcher import layout
 from raftos.member.handlers.trigger_sources import event_types
 from raftos.member.policy.events import EVENT_RULES, Readable
 from raftos.rpc.users import Belonging, HandoverPlan, PlanHandover
+from raftos.state.command import Rejected
 from raftos.state.domains.access import (
     MAX_ATTACHED,
     MAX_GRANTS,
@@ -29,7 +32,14 @@ from raftos.state.domains.access import (
     policies,
     principals,
 )
-from raftos.state.domains.access.grants import Grants, Mode, as_grant, compile_grants, parse_resource
+from raftos.state.domains.access.grants import (
+    NO_GRANTS,
+    Grants,
+    Mode,
+    as_grant,
+    compile_grants,
+    parse_resource,
+)
 from raftos.state.domains.access.policy_types import heir_policy
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.agents.domain import with_labels
@@ -45,11 +55,13 @@ _HALT_COMMANDS = {"service": "raftos service stop", "trigger": "raftos trigger p
 
 
 class _Work(NamedTuple):
-    """A service or trigger that is meant to run."""
+    """A service or trigger."""
 
     item: Belonging
     origin: Origin
     spec: Spec
+    is_active: bool
+    """Whether it is meant to run: not stopped, paused or being removed."""
     replicas: int = 1
     priority: int = DEFAULT_PRIORITY
     source: TriggerSource | None = None
@@ -81,10 +93,63 @@ def plan(request: PlanHandover, items: Sequence[Belonging], db: sqlite3.Connecti
     return HandoverPlan(added, obstacles + _work_obstacles(db, owned, heir, grants))
 
 
-def obstacles_for_team(db: sqlite3.Connection, item: Belonging, team: str) -> list[str]:
-    """Return why a team could not run or manage a service or trigger with the grants that it has now."""
-    heir = Origin(f"team:{team}")
+def chown_obstacles(item: Belonging, given: str, db: sqlite3.Connection) -> list[str]:
+    """Return why a service or trigger cannot pass to a principal with the grants that it has now."""
+    found = principals.new_owner(db, given)
+    if isinstance(found, Rejected):  # The command itself reports that.
+        return []
+    heir_name, heir = found
     grants = policies.grants_of(db, heir.principal)
+    if memberships.team_named_by(heir.principal):
+        obstacles = _team_obstacles(db, item, heir, grants)
+    else:
+        obstacles = _user_obstacles(db, item, heir_name, grants)
+    return obstacles or _exposures(db, item, heir_name, grants)
+
+
+def _user_obstacles(db: sqlite3.Connection, item: Belonging, heir_name: str, grants: Grants) -> list[str]:
+    """Return why each run would fail for a user or token. Without a grant for its name, work only waits."""
+    work = _load_work(db, item)
+    if work is None or not work.is_active:
+        return []
+    missing = _not_granted(_spec_grants(work.spec, heir_name), grants)
+    if not missing:
+        return []
+    return [
+        f"The {item} needs {', '.join(grant for _, grant in missing)}.",
+        f"Run `{_HALT_COMMANDS[item.kind]} {item.name}`, transfer it, and define it again.",
+    ]
+
+
+def _exposures(db: sqlite3.Connection, item: Belonging, heir_name: str, grants: Grants) -> list[str]:
+    """Return an obstacle if the heir's runs would store files where the former owner can read them."""
+    work = _load_work(db, item)
+    if work is None or not _writes_beside_script(work.spec):
+        return []
+    folder = layout.root_of(work.spec.argv[1])
+    if not grants.allows("write", "files", folder):
+        return []
+    # After an earlier transfer, the script's author is no longer the owner.
+    author = Origin(principals.qualified(db, unquote(posixpath.basename(folder))))
+    formers = [_usable_grants(db, each) for each in (work.origin, author)]
+    readers = [each for each in formers if each.allows("read", "files", folder)]
+    if all(each.allows("read", "files", layout.user_folder(heir_name)) for each in readers):
+        return []
+    return [
+        f"The {item} would store its outputs and checkpoints in {folder}, which its former owner can read.",
+        "Remove it, and let the new owner define it again.",
+    ]
+
+
+def _usable_grants(db: sqlite3.Connection, origin: Origin) -> Grants:
+    """Return a principal's grants; none if it is removed, revoked or disabled."""
+    if principals.role_of(db, origin) is None or principals.is_disabled(db, origin.principal):
+        return NO_GRANTS
+    return policies.grants_of(db, origin.principal)
+
+
+def _team_obstacles(db: sqlite3.Connection, item: Belonging, heir: Origin, grants: Grants) -> list[str]:
+    """Return why a team could not run or manage a service or trigger."""
     name = f"{item.kind}:{item.name}"
     if not grants.allows("write", *parse_resource(name)):
         advice = _grant_advice(db, heir.principal, [("write", f"{name}$")])
@@ -140,20 +205,34 @@ def _name_grants(db: sqlite3.Connection, owned: Sequence[Belonging], grants: Gra
 def _active_work(db: sqlite3.Connection, owned: Sequence[Belonging]) -> Iterator[_Work]:
     """Yield the services and triggers among `owned` that are not stopped or paused."""
     for item in owned:
-        service = services.load(db, item.name) if item.kind == "service" else None
-        if service and not service.stopped and not service.removing:
-            template = services.template_of(db, service.name, service.version)
-            nodes = frozenset(each.node for each in of_service(db, service.name) if each.node)
-            if template:
-                yield _Work(
-                    item, service.origin, template.spec, service.settings.replicas, volume_nodes=nodes
-                )
-        trigger = triggers.load(db, item.name) if item.kind == "trigger" else None
-        if trigger and not trigger.paused:
-            spec = triggers.spec_of(db, trigger.name)
-            yield _Work(
-                item, trigger.origin, spec, priority=trigger.settings.priority, source=trigger.settings.source
-            )
+        work = _load_work(db, item)
+        if work and work.is_active:
+            yield work
+
+
+def _load_work(db: sqlite3.Connection, item: Belonging) -> _Work | None:
+    """Return a service or trigger; None if the item is neither, or does not exist."""
+    service = services.load(db, item.name) if item.kind == "service" else None
+    if service and (template := services.template_of(db, service.name, service.version)):
+        return _Work(
+            item,
+            service.origin,
+            template.spec,
+            is_active=not service.stopped and not service.removing,
+            replicas=service.settings.replicas,
+            volume_nodes=frozenset(each.node for each in of_service(db, service.name) if each.node),
+        )
+    trigger = triggers.load(db, item.name) if item.kind == "trigger" else None
+    if trigger is None:
+        return None
+    return _Work(
+        item,
+        trigger.origin,
+        triggers.spec_of(db, trigger.name),
+        is_active=not trigger.paused,
+        priority=trigger.settings.priority,
+        source=trigger.settings.source,
+    )
 
 
 def _refusal(db: sqlite3.Connection, work: _Work, heir: Origin) -> str | None:
@@ -174,15 +253,30 @@ def _refusal(db: sqlite3.Connection, work: _Work, heir: Origin) -> str | None:
 def _missing_grants(work: _Work, heir_name: str, grants: Grants) -> list[tuple[Mode, str]]:
     """List the grants that the heir would need, beyond `grants`, to run the work."""
     needed: list[tuple[Mode, str]] = [("write", "tasks"), ("write", f"{work.item.kind}:{work.item.name}")]
-    needed += [("read", f"secret:{name}") for name in work.spec.secret_names]
-    if work.spec.has_manifest:
-        needed.append(("write", f"files:{layout.root_of(work.spec.argv[1])}"))
-    if work.spec.keep_logs:
-        needed.append(("write", f"files:{layout.user_folder(heir_name)}"))
-    missing = [(mode, grant) for mode, grant in needed if not grants.allows(mode, *parse_resource(grant))]
+    missing = _not_granted([*needed, *_spec_grants(work.spec, heir_name)], grants)
     if work.source:
         missing += [("read", grant) for grant in _event_grants(work.source, grants)]
     return missing
+
+
+def _spec_grants(spec: Spec, heir_name: str) -> list[tuple[Mode, str]]:
+    """List the grants for a task's secrets, script and kept logs."""
+    needed: list[tuple[Mode, str]] = [("read", f"secret:{name}") for name in spec.secret_names]
+    if spec.has_manifest:
+        mode: Mode = "write" if _writes_beside_script(spec) else "read"
+        needed.append((mode, f"files:{layout.root_of(spec.argv[1])}"))
+    if spec.keep_logs:
+        needed.append(("write", f"files:{layout.user_folder(heir_name)}"))
+    return needed
+
+
+def _writes_beside_script(spec: Spec) -> bool:
+    """Whether a task stores outputs and checkpoints in its script's job folder. A driver stores none."""
+    return spec.has_manifest and not (spec.job and spec.job.is_driver)
+
+
+def _not_granted(needed: Sequence[tuple[Mode, str]], grants: Grants) -> list[tuple[Mode, str]]:
+    return [(mode, grant) for mode, grant in needed if not grants.allows(mode, *parse_resource(grant))]
 
 
 def _event_grants(source: TriggerSource, grants: Grants) -> Iterator[str]:

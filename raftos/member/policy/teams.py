@@ -12,7 +12,7 @@ from raftos.member.handlers.dependents import owned
 from raftos.member.policy.rules import OwnRequests
 from raftos.rpc.base import Identity
 from raftos.rpc.users import Belonging
-from raftos.state.domains.access import ListTeams, RemoveTeam, Teams, memberships, principals, teams
+from raftos.state.domains.access import ListTeams, RemoveTeam, Teams, principals, teams
 
 
 def list_own(db: sqlite3.Connection, who: Identity, query: ListTeams) -> Teams:
@@ -37,12 +37,8 @@ async def check_removal(member: OwnRequests, _who: Identity, command: RemoveTeam
 async def check_transfer(
     kind: str, member: OwnRequests, _who: Identity, command: Any, deadline: float
 ) -> None:
-    """Raise Conflict, with the remedies, if a team could not run or manage the work that it is given."""
+    """Raise Conflict, with the remedies, if the new owner could not run the work, or not privately."""
     item = Belonging(kind, command.name)
-    if obstacles := await member.read_own(partial(_obstacles, item, command.principal), deadline):
+    obstacles = await member.read_own(partial(handover.chown_obstacles, item, command.principal), deadline)
+    if obstacles:
         raise Conflict(f"nothing was transferred to {command.principal}. {' '.join(obstacles)}")
-
-
-def _obstacles(item: Belonging, given: str, db: sqlite3.Connection) -> list[str]:
-    team = memberships.team_named_by(principals.qualified(db, given))
-    return handover.obstacles_for_team(db, item, team) if team and memberships.exists(db, team) else []

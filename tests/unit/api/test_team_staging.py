@@ -110,6 +110,51 @@ def test_definition_keeps_the_folder_of_its_owner_until_it_is_transferred(lab):
     lab(scenario)
 
 
+@pytest.mark.parametrize("options", [{}, {"each_file": "/lab/*"}])
+def test_chown_rejects_a_user_who_cannot_read_the_script(lab, options):
+    async def scenario(it):
+        await add_node(it)
+        await it.admin.access.update_policy("personal", write=["trigger:ann--"])
+        await it.ann.files.put("/lab/a", b"x")
+        await it.ann.triggers.add("ann--t", script="job.sh", cron="@daily", **options)
+        with pytest.raises(Conflict, match="trigger pause"):
+            await it.admin.triggers.chown("ann--t", "bob")
+        await it.admin.triggers.pause("ann--t")
+        await it.admin.triggers.chown("ann--t", "bob")
+        await it.bob.triggers.apply("ann--t", script="job.sh", cron="@daily", **options)
+        assert (await it.bob.triggers.show("ann--t")).spec.job.root == "/.jobs/bob"
+
+    lab(scenario)
+
+
+def test_chown_rejects_work_that_would_store_outputs_for_its_former_owner(lab):
+    async def scenario(it):
+        await add_node(it)
+        await it.ann.services.run("ann--web", script="job.sh")
+        await it.ann.triggers.add("ann--t", script="job.sh", cron="@daily")
+        await it.ann.triggers.pause("ann--t")
+        for work, name in ((it.admin.services, "ann--web"), (it.admin.triggers, "ann--t")):
+            with pytest.raises(Conflict, match="former owner"):
+                await work.chown(name, "cluster")
+        await it.admin.triggers.chown("ann--t", "bob")
+        with pytest.raises(Conflict, match="former owner"):
+            await it.admin.triggers.chown("ann--t", "cluster")
+
+    lab(scenario)
+
+
+def test_admin_takes_over_work_whose_outputs_stay_private(lab):
+    async def scenario(it):
+        await add_node(it)
+        await it.ann.triggers.add("ann--flow", flow="chain.toml", cron="@daily")
+        await it.admin.triggers.chown("ann--flow", "cluster")
+        await it.eve.triggers.add("eve--t", script="job.sh", cron="@daily")
+        await it.admin.access.disable_user("eve")
+        await it.admin.triggers.chown("eve--t", "cluster")
+
+    lab(scenario)
+
+
 @pytest.mark.parametrize(
     ("options", "step"),
     [
