@@ -226,12 +226,15 @@ def _plaintext_file(data: Path) -> Path:
 
 def require_encrypted(data: Path, name: str) -> None:
     """Raise StartupError unless a new member of an encrypted cluster is encrypted or declared plaintext."""
-    if not (will_encrypt(data) or is_declared_plaintext(data)):
-        raise StartupError(
-            f"the cluster is encrypted at rest, but {name} would store its data unencrypted; {SET_KEY}, or "
-            "allow that with --plaintext, and repeat the command. To give up the join, stop its service "
-            f"and run `raftos node remove {name}`"
-        )
+    if will_encrypt(data) or is_declared_plaintext(data):
+        return
+    # A key alone encrypts only an empty directory.
+    remedy = "run `raftos encryption enable` on this host" if any(data.glob("*")) else SET_KEY
+    raise StartupError(
+        f"the cluster is encrypted at rest, but {name} would store its data unencrypted; {remedy}, or "
+        "allow that with --plaintext, and repeat the command. To give up the join, stop its service "
+        f"and run `raftos node remove {name}`"
+    )
 
 
 @contextmanager
