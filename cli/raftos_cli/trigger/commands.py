@@ -158,7 +158,7 @@ def resume(run: Invocation, name: str) -> None:
     run.output.data(change, lambda: f"{name}: resumed")
 
 
-@trigger.command("chown", examples="raftos trigger chown report ann")
+@trigger.command("chown", examples="raftos trigger pause report && raftos trigger chown report ann")
 @name_argument
 @click.argument("principal", type=Text())
 @pass_invocation
@@ -166,7 +166,8 @@ def chown(run: Invocation, name: str, principal: str) -> None:
     """Give a trigger to another owner.
 
     PRINCIPAL is a user, a team, `token:ID` or `cluster`. Only an admin may do this.
-    The command then runs with that owner's rights, so read it first.
+    The command then runs with that owner's rights, so read it first. If the new owner cannot read its script,
+    pause the trigger, transfer it, and define it again.
     """
     with run.client() as client:
         change = client.triggers.chown(name, principal)
