@@ -15,6 +15,7 @@ from tests.cluster.harness.growing import Growing
 from tests.deploy.manifests import DEPLOY
 from tests.deploy.monitoring import FOLDER, expect, prometheus, rules
 from tests.deploy.tools import output, program
+from tests.ports import free_port
 from tests.unit.agent.nvidia_smi import install_nvidia_smi
 
 ROOT = DEPLOY.parent
@@ -289,8 +290,10 @@ def test_queries_have_data_and_outages_fire_their_alerts(watched):
     shell.cluster.configure(
         member, certificate_file=missing, certificate_key_file=missing, certificate_names=("db.example.com",)
     )
+    shell.cluster.configure(member, alarm_webhook=f"http://127.0.0.1:{free_port()}/")
     shell.ok("dev", "restart", member.name)
     expect(url, f'ALERTS{{alertstate="firing", alertname="RaftosCertificate", node="{member.name}"}}')
+    shell.run("alarm", "test")  # A follower sends nothing else.
     for rule in rules():
         selectors = re.findall(r"\b(?:raftos_\w+|up)\b(?:{[^}]*})?", rule["expr"])
         assert selectors
@@ -298,8 +301,8 @@ def test_queries_have_data_and_outages_fire_their_alerts(watched):
             # These series exist only during faults; see tests/network/test_on_call.py.
             if not re.search("raftos_node_alarm|RESTARTS|ELECTIONS", selector):
                 expect(url, selector)
-    warnings = "RaftosTokenExpiring|RaftosQuotaLow|RaftosBackupDamaged|RaftosCertificate"
-    expect(url, f'count(ALERTS{{alertstate="firing", alertname=~"{warnings}"}})', 4)
+    warnings = "RaftosTokenExpiring|RaftosQuotaLow|RaftosBackupDamaged|RaftosCertificate|RaftosReceiverFailing"
+    expect(url, f'count(ALERTS{{alertstate="firing", alertname=~"{warnings}"}})', 5)
     expect(url, f'absent(ALERTS{{alertname!~"{warnings}"}})')
     for command, alert in (
         (("kill", "4"), 'alertname="RaftosAgentDown", node="n4"'),
