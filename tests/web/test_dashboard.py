@@ -51,6 +51,8 @@ PLACES = (
     "users",
     "users/ann",
     "tokens",
+    "teams",
+    "teams/lab",
     "policies",
     "policies/team",
     "secrets",
@@ -77,6 +79,7 @@ def used(home: Path) -> Path:
         "policy set team --write kv:team/",
         "user put ann --role viewer --keep --policy team",
         "secret set db/password x",
+        "team create lab",
     ):
         printed(f"raftos {command}", home)
     return home
