@@ -7,7 +7,7 @@ import psutil
 import pytest
 
 from raftos.client import contexts
-from raftos.errors import NotEnabled
+from raftos.errors import RateLimited
 from tests.cluster.harness.agents import client_of_token, isolated_agent, needs_root
 from tests.cluster.services.instances import one_member
 from tests.trees import write
@@ -115,10 +115,10 @@ def test_new_restricted_owner_learns_of_the_former_owners_instances(cluster, mon
     with client_of_token(cluster, token.token) as client:
         assert {item.name for item in client.machines.unconfirmed()} == set(processes)
 
-    def unsupported():
-        raise NotEnabled("as from a member of the previous release")
+    def rejected():
+        raise RateLimited("a check that fails proves nothing")
 
-    monkeypatch.setattr("raftos.client.unconfirmed.ListLostInstances", unsupported)
+    monkeypatch.setattr("raftos.client.unconfirmed.ListLostInstances", rejected)
     assert cluster.cli("service", "stop", "api-lost", "--wait").exit_code == 5
 
 
