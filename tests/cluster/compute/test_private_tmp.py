@@ -17,7 +17,6 @@ def printed(node, script, *options):
 
 def test_task_gets_a_directory_that_ends_with_it(tmp_path):
     with running_cluster(tmp_path, 1) as node:
-        node.configure(node.members[0], task_private_tmp=True)
         node.start()
         node.wait_registered()
         file, mode = printed(node, "mktemp; stat -c %a $TMPDIR; ls -A")
@@ -27,10 +26,11 @@ def test_task_gets_a_directory_that_ends_with_it(tmp_path):
 
 
 @needs_root
-def test_it_is_off_by_default_and_doctor_advises_it(tmp_path):
+def test_it_can_be_turned_off_and_doctor_then_advises_it(tmp_path):
     with running_cluster(tmp_path, 1) as node:
         node.configure(
             node.members[0],
+            task_private_tmp=False,
             task_user="nobody",
             task_uid_base=2_000_000_000,
             task_home_dir=f"{tmp_path}/homes",
