@@ -7,7 +7,6 @@ from contextlib import ExitStack
 import pytest
 
 from raftos.errors import Denied, NotFound
-from raftos.security import keys
 from tests.cluster.compute.agent_nodes import Spot, cluster, kill
 from tests.cluster.harness.agents import client_of_token, needs_root, new_token
 from tests.waiting import wait_until
@@ -123,12 +122,11 @@ def test_restarted_agent_continues_the_copy_and_drops_the_middle(spot):
 
 def test_default_is_private_and_needs_a_grant(cluster, spot):
     grants = {"ann": ("--write", "files:/.jobs/{user}"), "bob": ("--read", "files:/")}
+    for name, grant in grants.items():
+        assert cluster.cli("policy", "set", name, "--write", "tasks", *grant).exit_code == 0
     with ExitStack() as stack:
-        tokens = {name: new_token(cluster, name) for name in grants}
+        tokens = {name: new_token(cluster, name, policy=name) for name in grants}
         ann, bob = (stack.enter_context(client_of_token(cluster, each)) for each in tokens.values())
-        for name, grant in grants.items():
-            assert cluster.cli("policy", "set", name, "--write", "tasks", *grant).exit_code == 0
-            assert cluster.cli("policy", "attach", name, f"token:{keys.read(tokens[name]).id}").exit_code == 0
         with pytest.raises(Denied):
             spot.run("true", bob, keep_logs=True)
         assert "keep-logs: yes" in cluster.cli("task", "defaults", "--keep-logs").stdout

@@ -55,8 +55,8 @@ def client_of_token(cluster, token):
     return Client([member.endpoint for member in cluster.members], token=token, timeout_s=30)
 
 
-def new_token(cluster, name, role="user"):
-    policy = ("--policy", "unrestricted") if role in {"viewer", "user"} else ()
-    created = cluster.cli("token", "create", "--name", name, "--role", role, *policy)
+def new_token(cluster, name, role="user", policy="unrestricted"):
+    options = ("--policy", policy) if role in {"viewer", "user"} else ()
+    created = cluster.cli("token", "create", "--name", name, "--role", role, *options)
     assert created.exit_code == 0, created.output
     return created.stdout.split()[0]
