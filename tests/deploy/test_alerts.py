@@ -301,7 +301,9 @@ def test_queries_have_data_and_outages_fire_their_alerts(watched):
             # These series exist only during faults; see tests/network/test_on_call.py.
             if not re.search("raftos_node_alarm|RESTARTS|ELECTIONS", selector):
                 expect(url, selector)
-    warnings = "RaftosTokenExpiring|RaftosQuotaLow|RaftosBackupDamaged|RaftosCertificate|RaftosReceiverFailing"
+    warnings = (
+        "RaftosTokenExpiring|RaftosQuotaLow|RaftosBackupDamaged|RaftosCertificate|RaftosReceiverFailing"
+    )
     expect(url, f'count(ALERTS{{alertstate="firing", alertname=~"{warnings}"}})', 5)
     expect(url, f'absent(ALERTS{{alertname!~"{warnings}"}})')
     for command, alert in (
