@@ -72,6 +72,7 @@ CALLS = {
     "sessions": lambda client, name: client.sessions.list(),
     "snapshot": use_snapshot,
     "tasks": lambda client, name: client.tasks.submissions(limit=1),
+    "teams": lambda client, name: client.teams.list(),
     "triggers": use_trigger,
     "usage": lambda client, name: client.usage.report(),
     "volumes": lambda client, name: client.volumes.list(),
