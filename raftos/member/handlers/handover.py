@@ -142,8 +142,8 @@ def _exposures(db: sqlite3.Connection, item: Belonging, heir_name: str, grants: 
 
 
 def _usable_grants(db: sqlite3.Connection, origin: Origin) -> Grants:
-    """Return a principal's grants; none if it is removed, revoked or disabled."""
-    if principals.role_of(db, origin) is None or principals.is_disabled(db, origin.principal):
+    """Return a principal's grants; none if it is removed or revoked. A disabled user can be enabled again."""
+    if principals.role_of(db, origin) is None:
         return NO_GRANTS
     return policies.grants_of(db, origin.principal)
 

@@ -148,9 +148,17 @@ def test_admin_takes_over_work_whose_outputs_stay_private(lab):
         await add_node(it)
         await it.ann.triggers.add("ann--flow", flow="chain.toml", cron="@daily")
         await it.admin.triggers.chown("ann--flow", "cluster")
+
+    lab(scenario)
+
+
+def test_chown_rejects_outputs_that_a_disabled_owner_could_read_once_enabled(lab):
+    async def scenario(it):
+        await add_node(it)
         await it.eve.triggers.add("eve--t", script="job.sh", cron="@daily")
         await it.admin.access.disable_user("eve")
-        await it.admin.triggers.chown("eve--t", "cluster")
+        with pytest.raises(Conflict, match="former owner"):
+            await it.admin.triggers.chown("eve--t", "cluster")
 
     lab(scenario)
 
