@@ -33,7 +33,7 @@ def adopt(path: Path, cluster_id: str, *, paused: bool = False) -> None:
             # Use a rollback journal, so that the state is a single file with no WAL to move along with it.
             db.execute("PRAGMA journal_mode = DELETE")
             db.execute("PRAGMA synchronous = FULL")
-            [(found, origin)] = db.execute("SELECT format, cluster_id FROM machine")
+            [(found, origin, revision)] = db.execute("SELECT format, cluster_id, revision FROM machine")
             upgrade = migrations.FROM_FIRST_RELEASE if found == OLDEST_FORMAT else ""
             db.executescript(f"BEGIN IMMEDIATE; {upgrade} {BASE_SCHEMA}")
             level = max(enabled_level(db), RESTORED_EVENTS_SINCE)
@@ -46,7 +46,7 @@ def adopt(path: Path, cluster_id: str, *, paused: bool = False) -> None:
                 if domain.on_adopt and domain.since <= level:
                     domain.on_adopt(db)
             if origin != cluster_id:
-                record_origin(db, origin)
+                record_origin(db, origin, revision)
             db.execute("DELETE FROM members")
             db.execute("UPDATE machine SET cluster_id = ?", (cluster_id,))
             db.execute("COMMIT")

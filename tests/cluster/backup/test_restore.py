@@ -159,3 +159,24 @@ def test_restored_cluster_continues_only_the_target_of_its_origin(cluster, tmp_p
             first, second = (client.backup.create(target) for _ in range(2))
             assert client.backup.prune(target, keep=1).removed == [first.id]
             assert client.backup.list(target) == [*originals, second]
+
+
+@one_member
+def test_restored_cluster_gives_a_later_namesake_no_files_of_its_origin(cluster, tmp_path, monkeypatch):
+    target = tmp_path / "target"
+    with cluster.client() as client:
+        client.access.put_user("ann", "user")
+        client.files.put("/home/ann/a", b"private")
+        restored = client.backup.create(target)
+    with other_home(cluster, tmp_path / "copy", monkeypatch) as run:
+        ok(run("backup", "restore", target, "--nodes=1", "--detach"))
+        with cluster.client() as client:
+            client.access.put_user("bob", "user")
+            client.files.put("/home/bob/a", b"private")
+            client.backup.create(target)
+        with Client() as client:
+            client.access.put_user("bob", "user")
+            assert list(client.backup.restore_files(target, "/home").skipped) == ["/home/bob"]
+            client.files.rm("/home/ann/a")
+            result = client.backup.restore_files(target, "/home", restored.id)
+            assert result.created == ["/home/ann/a"]

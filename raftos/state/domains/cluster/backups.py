@@ -28,7 +28,7 @@ _COMPLETED_MS, _REVISION, _MAX_AGE_MS = _NAMES = (
 _DAMAGE_MS = "backup.damage_ms"
 _DAMAGED = "backup.damaged"
 _ORIGIN = "backup.origin."
-"""With a cluster's id, the name of a row that a restore adds.
+"""With `REVISION.CLUSTER_ID`, the name of a row that a restore adds.
 
 Its value is 0, so it is in no digest, and members of every level and version agree with or without it.
 """
@@ -76,14 +76,18 @@ def show(db: sqlite3.Connection, _query: ShowBackup) -> BackupStatus:
     for name in (_COMPLETED_MS, _DAMAGE_MS):
         if tallies.get(name):
             tallies[name] = corrected(db, tallies[name])
-    origins = (name.removeprefix(_ORIGIN) for name in tallies if name.startswith(_ORIGIN))
-    return replace(backup_status(tallies), restored_from=next(origins, None))
+    status = backup_status(tallies)
+    origins = [name.removeprefix(_ORIGIN) for name in tallies if name.startswith(_ORIGIN)]
+    if not origins:
+        return status
+    revision, _, cluster_id = origins[0].partition(".")
+    return replace(status, restored_from=cluster_id, restored_revision=int(revision))
 
 
-def record_origin(db: sqlite3.Connection, cluster_id: str) -> None:
-    """Record the cluster that a state is being restored from, in place of any earlier one."""
+def record_origin(db: sqlite3.Connection, cluster_id: str, revision: int) -> None:
+    """Record the cluster and revision that a state is being restored from, in place of any earlier ones."""
     db.execute("DELETE FROM tallies WHERE name GLOB ?", (f"{_ORIGIN}*",))
     db.execute(
         "INSERT INTO tallies (name, value, most, since) VALUES (?, 0, ?, ?)",
-        (_ORIGIN + cluster_id, UNLIMITED, FIRST_LEVEL),
+        (f"{_ORIGIN}{revision}.{cluster_id}", UNLIMITED, FIRST_LEVEL),
     )

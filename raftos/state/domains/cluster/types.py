@@ -149,6 +149,9 @@ class BackupStatus(msgspec.Struct, frozen=True, omit_defaults=True):
     restored_from: Annotated[
         str | None, described("Only in the query's response: the cluster that this one was restored from.")
     ] = None
+    restored_revision: Annotated[
+        int | None, described("With `restored_from`: that cluster's revision in the restored state.")
+    ] = None
 
 
 ANSWERS: Answers = {
