@@ -18,7 +18,7 @@ BOUNDED = {
     r"rows members_removed|rows clock": "1,000 rows",
     r"rows former_nodes": "10,000 rows",
 }
-"""What may grow for longer than the test runs, and its bound in docs/reference/disk-space.md or docs/limits.md."""
+"""What may grow for longer than the test runs, and its bound in the manual."""
 SLACK = {"rows": 8, "entries": 8, "bytes": MIB // 4}
 DEPTH = 6
 _FAN_OUT = re.compile("[0-9a-f]{2}")
