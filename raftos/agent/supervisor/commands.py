@@ -35,6 +35,7 @@ from raftos.agent.supervisor.spawn import (
     launch_within,
     user,
 )
+from raftos.agent.supervisor.tmp_link import TmpLink
 from raftos.common.system import memfd_create
 
 MEASURE_S = 1.0
@@ -82,6 +83,7 @@ class Commands:
         self._emptying: list[Group] = []
         """The cgroups of ended commands that cannot be removed yet, because processes are still exiting."""
         self._measured_s = 0.0
+        self._tmp_link = TmpLink()
         self._last_account: tuple[object, User, dict[str, str]] | None = None
         """Consecutive tasks of one account share its lookup and set-up, for at most a second."""
 
@@ -115,6 +117,7 @@ class Commands:
     ) -> None:
         """Record that a command did not start. `is_broken` means that the node is at fault."""
         self._publish(None)
+        self._remove_unused_link()
         now_ms = time.time_ns() // 1_000_000
         end = {
             "reason": "not_started", "exit_code": exit_code, "message": message, "is_broken": is_broken,
@@ -140,7 +143,7 @@ class Commands:
             variables["RAFTOS_RESULT"] = f"{order.scratch}/{RESULT}"
         if order.tmp is not None:
             make_scratch(order.tmp, account)
-            variables["TMPDIR"] = order.tmp
+            variables["TMPDIR"] = self._tmp_link.shorten(order.tmp)
         group = self.containment.group(order.run, mark, order.limits)
         pipes: list[int] = []
         stdio = streams or [self._devnull]
@@ -283,8 +286,13 @@ class Commands:
         if not run.group.remove():
             self._emptying.append(run.group)
         del self.runs[run.order.run]
+        self._remove_unused_link()
         self._record.append_best_effort({"run": run.order.run, "end": end})
         self._notify(run.order.run)
+
+    def _remove_unused_link(self) -> None:
+        if not self.runs:
+            self._tmp_link.remove()
 
     # Enforcing leases and limits periodically.
 
@@ -307,6 +315,7 @@ class Commands:
             self._measured_s = now_s
             for run in self.runs.values():
                 run.measure(now_s)
+            self._tmp_link.refresh(now_s)
         self._emptying = [group for group in self._emptying if not group.remove()]
         return now_s + EMPTY_S if self._emptying else next_s
 
