@@ -135,6 +135,12 @@ class Home:
             storage.unlock()
             storage.protect_contexts()
 
+    def check_key(self) -> None:
+        """Raise StartupError if the daemon's key is wrong or unreadable, even while the node is unlocked."""
+        storage = NodeStorage.of(self.config_file)
+        if keyring := storage.keyring():
+            keyring.unwrap(storage.source)
+
     def private(self, file: Path) -> Path:
         """The path to write a sensitive file to, so that it is encrypted if the node is."""
         storage = NodeStorage.of(self.config_file)

@@ -264,6 +264,13 @@ def test_unlocked_member_without_its_keyring_is_rejected_before_a_rejoin(node, t
     assert "data.keyring is missing" in rejoin.stderr
 
 
+def test_unlocked_member_with_a_wrong_key_is_rejected_before_a_rejoin(node, tmp_path, monkeypatch):
+    cli("encryption", "enable", "--key-file", key_file(tmp_path))
+    monkeypatch.setenv("RAFTOS_ENCRYPTION_KEY_FILE", str(key_file(tmp_path, "2")))
+    rejoin = CliRunner().invoke(root, ["start", "--rejoin", "--timeout", "1"])
+    assert "gives the wrong key" in rejoin.stderr
+
+
 @pytest.mark.parametrize("remedy", ["key", "plaintext"])
 def test_seeds_with_and_without_a_key_create_a_cluster_only_on_request(image, tmp_path, monkeypatch, remedy):
     hosts = {name: f"{LOOPBACK}:{free_port()}" for name in ("first", "second")}
