@@ -28,6 +28,7 @@ exec /usr/sbin/mariadbd --no-defaults --datadir=$V/d --log-bin=$V/binlog --socke
     --bind-address=127.0.0.1 --skip-grant-tables --innodb-log-file-size=4M
 """
 RUN = "service run ann--db --volume db --node a --drain 0 --wait"
+OLD_SET_UP = "raftos policy default personal\nraftos secret scope named\nraftos user put ann --role user"
 
 
 @pytest.fixture
@@ -49,6 +50,7 @@ def test_mariadb_moves_there_and_back_and_is_restored(team, tmp_path, monkeypatc
         if release:
             patch.setattr(team_hosts, "RAFTOS", build(release, tmp_path / "release").bin / "raftos")
             patch.setattr(team_hosts, "LEVEL", 6)
+            patch.setattr(team_hosts, "SET_UP", OLD_SET_UP)
             patch.chdir(tmp_path)
         team.set_up("a", "b", "c")
         team.run("ann", f"{RUN} --port sql -- sh -c {shlex.quote(MARIADB)}")
