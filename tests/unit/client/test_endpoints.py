@@ -53,6 +53,21 @@ def test_only_a_response_with_a_quorum_clears_a_failure(has_quorum, preferred) -
     assert endpoints.pick().address.url == preferred
 
 
+@pytest.mark.parametrize(("with_quorum", "is_hung"), [({A, B, C}, False), ({B, C}, True), (set(), False)])
+def test_member_without_a_quorum_is_hung_if_another_has_one(with_quorum, is_hung, monkeypatch) -> None:
+    monkeypatch.setattr("raftos.client.http.endpoints.PROBE_EVERY_S", 0)
+
+    async def is_live(endpoint):
+        endpoint.has_quorum = endpoint.address.url in with_quorum
+        return True
+
+    async def check():
+        endpoints = Endpoints([A, B, C], is_live, Clock())
+        return await endpoints.is_hung(endpoints.pick(), probe_s=0)
+
+    assert asyncio.run(check()) is is_hung
+
+
 def test_streams_avoid_a_failed_member_for_a_while() -> None:
     clock = Clock()
     endpoints = make_endpoints(clock)

@@ -114,12 +114,17 @@ def test_purge_releases_a_bucket_however_far_its_expiry_has_come(cluster, monkey
 
 
 @pytest.mark.parametrize("steps_before", range(1, 9))
-def test_version_that_expires_during_the_purge_of_its_folder_is_released(cluster, monkeypatch, steps_before):
+@pytest.mark.parametrize("written_in", ["/bucket", "/elsewhere"])
+def test_version_that_expires_during_the_purge_of_its_folder_is_released(
+    cluster, monkeypatch, written_in, steps_before
+):
     monkeypatch.setattr(purging, "STEP_ROWS", 1)
-    cluster.ok(files.Mkdir("/bucket"))
-    cluster.ok(files.Set("/bucket", keep_ms=0))
+    cluster.ok(files.Mkdir(written_in))
+    cluster.ok(files.Set(written_in, keep_ms=0))
     for text in "ab":
-        put(cluster, "/bucket/x/y/f", text)
+        put(cluster, f"{written_in}/x/y/f", text)
+    if written_in != "/bucket":
+        cluster.ok(files.Move(written_in, "/bucket"))
     cluster.ok(files.Remove("/bucket", recursive=True))
     after = ""
     for number in count():
