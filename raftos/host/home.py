@@ -135,12 +135,6 @@ class Home:
             storage.unlock()
             storage.protect_contexts()
 
-    def check_key(self) -> None:
-        """Raise StartupError if the daemon's key is wrong or unreadable, even while the node is unlocked."""
-        storage = NodeStorage.of(self.config_file)
-        if keyring := storage.keyring():
-            keyring.unwrap(storage.source)
-
     def private(self, file: Path) -> Path:
         """The path to write a sensitive file to, so that it is encrypted if the node is."""
         storage = NodeStorage.of(self.config_file)
@@ -469,9 +463,18 @@ class Home:
         else:
             retained.delete(self.data, delete)
 
-    def require_purgeable(self) -> None:
-        """Raise OSError if a purge would reach a mount point, except a task's, which may end with it."""
-        retained.require_deletable(self.data, (name for name in retained.PURGED if name != "agent"))
+    def check_rejoin(self, *, purge: bool, starts: bool) -> None:
+        """Reject a rejoin that would fail only after the old id is removed.
+
+        Raises StartupError for a wrong or unreadable key, unless the caller does not start the daemon: then
+        only the service may have the key. Raises OSError if a purge would reach a mount point, except a
+        task's, which may end with it.
+        """
+        storage = NodeStorage.of(self.config_file)
+        if starts and (keyring := storage.keyring()):
+            keyring.unwrap(storage.source)
+        if purge:
+            retained.require_deletable(self.data, (name for name in retained.PURGED if name != "agent"))
 
     def stop_tasks(self) -> bool:
         """Stop what the daemon left running, and return whether a task ran. Raises Conflict."""

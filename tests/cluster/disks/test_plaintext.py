@@ -271,6 +271,23 @@ def test_unlocked_member_with_a_wrong_key_is_rejected_before_a_rejoin(node, tmp_
     assert "gives the wrong key" in rejoin.stderr
 
 
+def test_local_member_with_a_wrong_key_keeps_its_id(image, tmp_path, monkeypatch):
+    program = Path(sys.executable).with_name("raftos")
+    monkeypatch.setenv("RAFTOS_ENCRYPTION_KEY_FILE", str(key_file(tmp_path)))
+    wrong = {**os.environ, "RAFTOS_ENCRYPTION_KEY_FILE": str(key_file(tmp_path, "2"))}
+    try:
+        subprocess.run([program, "dev", "start", "--detach"], check=True, timeout=120)
+        with Client(timeout_s=30) as client:
+            ids = {member.id for member in client.members.show().items}
+            rejoin = [program, "dev", "rejoin", "3", "--yes"]
+            done = subprocess.run(rejoin, check=False, env=wrong, capture_output=True, text=True, timeout=120)
+            assert done.returncode != 0
+            assert "gives the wrong key" in done.stderr
+            assert {member.id for member in client.members.show().items} == ids
+    finally:
+        CliRunner().invoke(root, ["dev", "stop"])
+
+
 @pytest.mark.parametrize("remedy", ["key", "plaintext"])
 def test_seeds_with_and_without_a_key_create_a_cluster_only_on_request(image, tmp_path, monkeypatch, remedy):
     hosts = {name: f"{LOOPBACK}:{free_port()}" for name in ("first", "second")}
