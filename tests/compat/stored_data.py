@@ -9,23 +9,10 @@ from io import BytesIO
 PLACEHOLDER = b"@HOME@"
 TEXT_FILES = ("*.json", "current")
 BIG = bytes(range(256)) * 20_000
-QUERIES = (
-    "kv/list?prefix=app",
-    "kv/list?prefix=lock/",
-    "chat/history?room=room",
-    "chat/search?text=second",
-    "chat/rooms",
-)
-LEVEL_2_QUERIES = (
-    "files/log?path=/docs/note",
-    "files/content/docs/note?version=1",
-    "files/content/docs/note",
-    "files/content/docs/big",
-    "tasks/list",
-    "access/users",
-    "access/tokens",
-)
-LEVEL_5_COMMANDS = (
+KEPT_TASK, KEPT_OUTPUT = "kept-output", "stored"
+COMMANDS = (
+    "task submit --wait -- echo done",
+    "token create --role user --name program --policy unrestricted",
     "policy set team --write kv:team/ --read files:/docs",
     "policy limit team --cpu 2 --queued 10",
     "policy attach team user:reader",
@@ -33,30 +20,25 @@ LEVEL_5_COMMANDS = (
     "ledger account create mint --floor -1000",
     "ledger account create lab",
     "ledger transfer mint lab 500 --id grant",
-)
-LEVEL_5_QUERIES = ("secrets/list", "access/policies", "ledger/history?name=lab")
-LEVEL_6_COMMANDS = (
     "kv increment app/counter --by 7",
     "task defaults --on-disconnect pause",
     "fs set /docs --retained-quota 1GB",
     "backup status --max-age 36h",
-)
-LEVEL_6_QUERIES = ("tasks/defaults", "files/policy?path=/docs", "inodes/list?path=/docs", "cluster/backup")
-LEVEL_7_COMMANDS = (
     f"kv put app/large {'0123456789' * 500}",
     "kv increment app/expiring --ttl 250000000",
     "chat archive room",
     "chat reopen room",
-)
-KEPT_TASK, KEPT_OUTPUT = "kept-output", "stored"
-LEVEL_8_COMMANDS = (
-    "token create --role user --name expiring --ttl 36500d",
+    "token create --role user --name expiring --ttl 36500d --policy team",
     "fs set /docs --quota 1GB",
     "task defaults --keep-logs --preemptible",
     f"task submit --name {KEPT_TASK} --wait -- echo {KEPT_OUTPUT}",
-)
-LEVEL_10_COMMANDS = ("fs mkdir /drafts", "fs mv /drafts /moved", "user disable reader")
-LEVEL_13_COMMANDS = (
+    "fs mkdir /drafts",
+    "fs mv /drafts /moved",
+    "team create lab",
+    "team add lab reader --reader",
+    "token create --role user --name instrument --team lab",
+    "fs cp /docs/note /lab/inbox/note",
+    "user disable reader",
     "chat send room @reader",
     "chat edit room 1 edited",
     "fs cp -r /docs /copied",
@@ -64,11 +46,35 @@ LEVEL_13_COMMANDS = (
     "task cancel cancelled",
     "node drain n3 --reason maintenance",
 )
-LEVEL_13_QUERIES = (
+RESULT_ORIGIN = "files/origins?path=/lab/counts/note&versions=[1]"
+QUERIES = (
+    "kv/list?prefix=app",
+    "kv/list?prefix=lock/",
+    "chat/history?room=room",
+    "chat/search?text=second",
+    "chat/rooms",
     "chat/unread?reader=reader",
     "chat/mentions?room=room&name=reader",
+    "files/log?path=/docs/note",
+    "files/content/docs/note?version=1",
+    "files/content/docs/note",
+    "files/content/docs/big",
     "files/content/copied/big",
+    "files/content/lab/counts/note",
+    "files/policy?path=/docs",
+    RESULT_ORIGIN,
+    "inodes/list?path=/docs",
+    "tasks/list",
+    "tasks/defaults",
+    "access/users",
+    "access/tokens",
+    "access/policies",
+    "access/teams?name=lab",
+    "secrets/list",
+    "ledger/history?name=lab",
+    "cluster/backup",
 )
+COUNT_WORDS = 'wc -w < "$1" > "$RAFTOS_OUTPUT/$(basename "$1")"\n'
 BOOK_SEATS = """
 import sys
 import raftos
@@ -111,12 +117,19 @@ class Api:
         value = json.loads(
             body, object_hook=lambda fields: {k: v for k, v in fields.items() if k != "expires_ms"}
         )
+        if query.startswith("chat/unread"):
+            for room in value["items"]:
+                room.pop("revision", None)  # It is the cluster's too.
         return {name: field for name, field in value.items() if name != "revision"}
 
 
-def _commands_of(level):
-    by_first_level = {8: LEVEL_8_COMMANDS, 10: LEVEL_10_COMMANDS, 13: LEVEL_13_COMMANDS}
-    return [line for first, lines in by_first_level.items() if level >= first for line in lines]
+def update_counts(installation, home):
+    """Bring the team's folder of results up to date; returns what the command reported."""
+    script = home / "count.sh"
+    script.write_text(COUNT_WORDS)
+    options = ("--each-file", "/lab/inbox/*", "--output-to", "/lab/counts", "--update")
+    done = installation.run("raftos", "run", script, *options, "--", "{}", home=home)
+    return done.stderr.decode()
 
 
 def write(release, home):
@@ -125,26 +138,16 @@ def write(release, home):
     def cli(line, **options):
         return release.cli(*line.split(), home=home, **options)
 
-    routes = json.loads(Api(home).get("/openapi.json"))["paths"]
-    has_files, has_level_5 = "/v1/files/log" in routes, "/v1/volumes/list" in routes
-    has_level_6, has_level_7 = "/v1/inodes/list" in routes, "/v1/chat/reopen" in routes
     for line in ("kv put app/a 1", "kv put app/gone 1", "chat create room", "chat send room first"):
         cli(line)
-    if has_files:
-        cli("fs put - /docs/note", stdin=b"first")
-        cli("fs put - /docs/big", stdin=BIG)
-        cli("task submit --wait -- echo done")
-        cli("user put reader --role viewer", stdin=b"a test password\n")
-        cli("token create --role user --name program")
-    if has_level_5:
-        cli(f"secret set {SECRET_NAME}", stdin=SECRET_VALUE.encode())
-        for line in LEVEL_5_COMMANDS + LEVEL_6_COMMANDS * has_level_6 + LEVEL_7_COMMANDS * has_level_7:
-            cli(line)
-    level = json.loads(Api(home).get("/v1/status")).get("level", 0)
-    for line in _commands_of(level):
+    cli("fs put - /docs/note", stdin=b"first")
+    cli("fs put - /docs/big", stdin=BIG)
+    cli("user put reader --role viewer", stdin=b"a test password\n")
+    cli(f"secret set {SECRET_NAME}", stdin=SECRET_VALUE.encode())
+    for line in COMMANDS:
         cli(line)
-    if level >= 10:
-        release.run("python", "-c", BOOK_SEATS, "1A", "1B", home=home)
+    release.run("python", "-c", BOOK_SEATS, "1A", "1B", home=home)
+    update_counts(release, home)
     cli("dev kill 3")
     for line in (
         "kv put app/a 2",
@@ -161,16 +164,11 @@ def write(release, home):
         "quota set kv.keys 99",
     ):
         cli(maybe_rejected, check=False)
-    if has_files:
-        cli("fs put - /docs/note", stdin=b"second")
+    cli("fs put - /docs/note", stdin=b"second")
     cli(f"snapshot save {home}/saved.snapshot")
     endpoints = [node["endpoint"] for node in json.loads(cli("dev status -o json"))["nodes"]]
     api = Api(home, sorted(endpoints).index(endpoints[0]))
-    queries = QUERIES + LEVEL_2_QUERIES * has_files + LEVEL_5_QUERIES * has_level_5
-    queries += LEVEL_6_QUERIES * has_level_6
-    if level >= 13:
-        queries += LEVEL_13_QUERIES
-    expected = {query: api.query(query) for query in queries}
+    expected = {query: api.query(query) for query in QUERIES}
     cli("dev kill 2")
     cli("dev stop")
     return expected

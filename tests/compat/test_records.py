@@ -29,6 +29,11 @@ def each_release_nightly_except(*quick):
     return pytest.mark.parametrize("commit", commits)
 
 
+def each_record_with(text):
+    commits = [each for each in RECORDED if text in (RECORDS / each / "expected.json").read_text()]
+    return pytest.mark.parametrize("commit", commits)
+
+
 @pytest.fixture
 def home(commit, tmp_path):
     stored_data.unpack(RECORDS / commit / "home.tar.xz", tmp_path / "home")
@@ -58,10 +63,7 @@ def schema_in(folder):
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize(
-    "commit",
-    [each for each in RECORDED if stored_data.KEPT_TASK in (RECORDS / each / "expected.json").read_text()],
-)
+@each_record_with(stored_data.KEPT_TASK)
 def test_kept_output_is_read_without_the_nodes_copy(home):
     folders = list(home.glob("dev/data/*/data/agent/output"))
     assert folders
@@ -77,6 +79,14 @@ def test_replicated_instance_continues_from_its_snapshot_and_log(home):
     with started(home, "dev", "start"):
         booked = CURRENT.run("python", "-c", stored_data.BOOK_SEATS, "2A", "2B", home=home)
     assert booked.stdout == b"1A 1B 2A 2B\n"
+
+
+@pytest.mark.nightly
+@each_record_with(stored_data.RESULT_ORIGIN)
+def test_result_stays_up_to_date(home):
+    with started(home, "dev", "start"):
+        report = stored_data.update_counts(CURRENT, home)
+    assert "No item needs to run.\nOther items: 1 up to date." in report
 
 
 @each_release
