@@ -21,7 +21,15 @@ from raftos.state.command import encode_entry, encode_request
 from raftos.state.domains import kv, quota
 from raftos.state.machine import DOMAINS, CannotApply, Machine
 
-TESTS = ("tests/unit/state", "tests/unit/control", "tests/unit/scheduler")
+TESTS = (
+    "tests/unit/state",
+    "tests/unit/control",
+    "tests/unit/scheduler",
+    "tests/unit/results",
+    "tests/unit/teams",
+    "tests/unit/api/test_teams.py",
+    "tests/unit/api/test_moved_past.py",
+)
 MAX_ENTRIES, MAX_BYTES = 400, 1_300_000
 
 
@@ -68,7 +76,7 @@ def _collect():
         return results
 
     Machine.apply = recording
-    pytest.main(["-q", "-m", "not nightly", "--hypothesis-seed=1", *filter(os.path.isdir, TESTS)])
+    pytest.main(["-q", "-m", "not nightly", "--hypothesis-seed=1", *TESTS])
     Machine.apply = apply
     return logs
 

@@ -31,7 +31,7 @@ def record(commit, scratch, output):
     (output / "surface.txt").write_bytes(
         release.run("python", HERE / "surface.py", home=home, stdin=given).stdout
     )
-    release.run("python", HERE / "logs.py", output / "logs.msgpack.xz", home=home, timeout_s=1800)
+    release.run("python", HERE / "logs.py", output / "logs.msgpack.xz", home=home, timeout_s=3600)
 
 
 def main():
