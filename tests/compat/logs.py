@@ -76,8 +76,10 @@ def _collect():
         return results
 
     Machine.apply = recording
-    pytest.main(["-q", "-m", "not nightly", "--hypothesis-seed=1", *TESTS])
+    status = pytest.main(["-q", "-m", "not nightly", "--hypothesis-seed=1", *TESTS])
     Machine.apply = apply
+    if status != pytest.ExitCode.OK:
+        sys.exit(f"pytest exited {int(status)}, so the record would lack logs")
     return logs
 
 
